@@ -9,7 +9,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .message_attribute("#[derive(serde::Serialize, serde::Deserialize)]")
         .file_descriptor_set_path(out.join("agent_descriptor.bin"))
         .compile_protos(
-            &["proto/pgcm/v1/agent.proto", "proto/pgcm/v1/authority.proto"],
+            &[
+                "proto/pgcm/v1/agent.proto",
+                "proto/pgcm/v1/authority.proto",
+                "proto/pgcm/v1/upgrade.proto",
+            ],
             &["proto"],
         )?;
     Ok(())

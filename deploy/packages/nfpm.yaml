@@ -55,6 +55,9 @@ contents:
   - { src: config/pgcm-stand-in.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-stand-in@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-hand-over@.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-upgrade.socket, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-upgrade@.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-upgrade-patroni@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-quickack.service, dst: /usr/lib/systemd/system/ }
   # Files of `systemctl edit` are read after this one, because of its number.
   - { src: config/pgbouncer-restart.conf, dst: /usr/lib/systemd/system/pgbouncer.service.d/10-pgcm.conf }

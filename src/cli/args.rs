@@ -122,6 +122,10 @@ pub enum Command {
         watch: String,
     },
 
+    /// Do one task of a major upgrade from stdin; the unit `pgcm-upgrade@` runs this
+    #[command(hide = true)]
+    UpgradeTask,
+
     /// Move the primary to a standby without dropping clients
     ///
     /// This is a planned failover (switchover). Queries wait at every PgBouncer while the cluster manager moves the

@@ -30,12 +30,14 @@ pub mod text;
 mod token;
 mod upgrade;
 pub mod upgrade_args;
+mod upgrade_rollout;
+mod upgrade_task;
 pub mod watch;
 pub mod with_lock;
 
 use std::{error::Error, fmt::Display, future::Future, io, process::ExitCode};
 
-use pgcm_system::{error::chain, log, streams};
+use pgcm_system::{error::chain, log, signals::Hangup, streams};
 use serde::Serialize;
 use slog::{Logger, warn};
 
@@ -70,7 +72,13 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::Failover(args) => configured(inputs, All, failover::run, args),
         Command::HandOver(args) => configured(inputs, First, hand_over::run, args),
         Command::Restart(args) => configured(inputs, First, restart::run, args),
-        Command::Upgrade(args) => configured(inputs, First, upgrade::run, args),
+        Command::Upgrade(args) => {
+            if args.step.changes_nodes() {
+                Hangup::ignore();
+            }
+            configured(inputs, First, upgrade::run, args)
+        }
+        Command::UpgradeTask => block_on(upgrade_task::run()),
         Command::StopPgbouncer(args) => configured(inputs, First, stop_pgbouncer::run, args),
         Command::Status(args) => configured(inputs, First, status::run, args),
         Command::Doctor(args) => configured(inputs, Warnings::None, doctor::run, args),

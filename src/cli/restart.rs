@@ -19,6 +19,7 @@ use crate::{
     config::Config,
     exit::Exit,
     operation::{
+        context::Context,
         progress::{Progress, Silent},
         restart::{self, RestartOptions, Watcher, health::ClusterStatus},
     },
@@ -51,8 +52,7 @@ pub(crate) async fn run(
     context.stop = on_signal(|| {});
     (context.options.dry_run, context.options.overrides) = (args.dry_run, args.overrides.clone());
     context.options.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
-    let peers = PeerOptions { connect_limit: LIMIT, ..context.peers() };
-    let watcher = Screen { config: &config, store: Arc::clone(&context.store), peers };
+    let watcher = Screen::new(&config, &context);
     let report = restart::run(options(node, &args), &context, &watcher).await;
     print(args.output, &report, |terminal| page(&report, terminal), report.exit);
     Ok(report.exit)
@@ -73,10 +73,18 @@ fn options(own_node: String, args: &failover_args::Restart) -> RestartOptions {
     }
 }
 
-struct Screen<'a> {
+/// Shows a rolling restart on the terminal.
+pub(super) struct Screen<'a> {
     config: &'a Config,
     store: Arc<Store>,
     peers: PeerOptions,
+}
+
+impl<'a> Screen<'a> {
+    pub(super) fn new(config: &'a Config, context: &Context) -> Self {
+        let peers = PeerOptions { connect_limit: LIMIT, ..context.peers() };
+        Self { config, store: Arc::clone(&context.store), peers }
+    }
 }
 
 #[tonic::async_trait]

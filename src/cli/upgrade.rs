@@ -1,6 +1,6 @@
 //! `pgcm upgrade`
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use pgcm_system::{printable::one_line, streams};
 use slog::Logger;
@@ -9,29 +9,33 @@ use crate::{
     cli::{
         CommandResult, OrComplain,
         args::Output,
-        aside, consent,
+        aside,
         operation::Command,
         print,
-        setup_args::Consent,
+        restart::Screen,
         text::upgrade as text,
-        upgrade_args::{Held, Machine, Step, Sure, Upgrade},
+        upgrade_args::{Held, Machine, Step, Upgrade},
+        upgrade_rollout,
     },
     config::{Config, check},
     exit::Exit,
+    machine::place::Place,
     model::{
         Check,
         upgrade::{Side, Stuck},
     },
     operation::upgrade::{
         self, UpgradeResult, Upgrader, is_overridable, login::Login, machine::MachineOptions,
+        rollout::Coordinator,
     },
     report::upgrade::UpgradeStatus,
-    store::Store,
     wiring,
 };
 
 /// For a switch that `abort` makes.
 const ATTEMPTS: u32 = 3;
+/// How long etcd may take to delete a key whose lease has ended.
+const EXPIRY: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> CommandResult {
     if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
@@ -69,23 +73,31 @@ async fn carry_out(
     let (mut command, step) = (Command::new(config, log)?.watched(args.output), &args.step);
     let options = &mut command.context.options;
     (options.attempts, options.attempt_backoff) = (attempts, Duration::ZERO);
-    options.dry_run = matches!(step, Step::Switch { dry_run: true, .. });
+    options.dry_run = step.is_dry_run();
     options.overrides.clone_from(&args.overrides);
-    let must_return = match step {
-        Step::Finish(sure) => ask(&command.context.store, Side::New, sure).await?,
-        Step::Abort(sure) => ask(&command.context.store, Side::Old, sure).await?,
-        _ => false,
-    };
+    if step.changes_nodes() {
+        // The lock of a command that was killed expires with its lease.
+        options.lock_timeout = options.lock_timeout.max(options.lock_lease + EXPIRY);
+    }
     // Until now a signal has simply ended the process.
     command.undo_on_signal();
     let Command { context, node, .. } = command;
-    let login = Login::new(config, &args.password_file);
+    let login = Login::new(config, &password_file(config, args));
+    let login = if matches!(step, Step::Start(_)) { login.or_new_password() } else { login };
     let upgrader = Upgrader { context, login, tell: |line| streams::aside(one_line(line)) };
+    let watcher = Screen::new(config, &upgrader);
+    let coordinator = |may_lack_synchronous| Coordinator {
+        upgrader: &upgrader,
+        watcher: &watcher,
+        node: node.clone(),
+        may_lack_synchronous,
+    };
     let machine_options = |Machine { to, data, old_bindir, new_bindir }: &Machine| MachineOptions {
         version: *to,
         old_bindir: old_bindir.clone(),
         new_bindir: new_bindir.clone(),
         data: data.clone(),
+        archive: None,
     };
     Ok(match step {
         Step::Status => return Err(Exit::Usage),
@@ -106,34 +118,32 @@ async fn carry_out(
         Step::Switch { back, .. } => {
             upgrade::switch::run(&upgrader, if *back { Side::Old } else { Side::New }).await
         }
-        Step::Finish(_) => upgrade::end::run(&upgrader, Side::New).await,
-        Step::Abort(_) if must_return => match upgrade::switch::run(&upgrader, Side::Old).await {
-            UpgradeResult { exit: Exit::Done, clients_held_ms, .. } => {
-                UpgradeResult { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
-            }
-            stopped => stopped,
-        },
-        Step::Abort(_) => upgrade::end::run(&upgrader, Side::Old).await,
+        Step::Start(start) => {
+            upgrade_rollout::start(
+                &coordinator(start.without_synchronous),
+                config,
+                start,
+                args.output,
+            )
+            .await?
+        }
+        Step::Finish(sure) | Step::Abort(sure) => {
+            let kept = if matches!(step, Step::Finish(_)) { Side::New } else { Side::Old };
+            upgrade_rollout::end(&coordinator(sure.without_synchronous), kept, sure, args.output)
+                .await?
+        }
     })
 }
 
-/// Asks before the cluster other than `kept` is given up. Returns whether clients must move first.
-async fn ask(store: &Store, kept: Side, sure: &Sure) -> Result<bool, Exit> {
-    let stored = store.upgrade().await.or_complain(Exit::Unreachable)?;
-    let running = stored.upgrade.filter(|it| !it.has_ended());
-    let Some(active) = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old)
-    else {
-        return Ok(false);
-    };
-    let first = if active == kept { "stay on" } else { "are held, and switched back to" };
-    let plan = format!(
-        "Clients {first} the {kept} cluster. The {} one stops following, for good.\n",
-        kept.other()
-    );
-    if !sure.yes {
-        consent::ask(&plan, Consent { dry_run: false, yes: false })?;
+/// The file with the password. That of `start` replaces the default, because a further cluster has its own directory.
+fn password_file(config: &Config, args: &Upgrade) -> PathBuf {
+    let own = Place::of(Some(&config.source.path)).unwrap_or_default().usual().upgrade_password();
+    let is_default = args.password_file == Place::default().upgrade_password();
+    if matches!(args.step, Step::Start(_)) || (is_default && own.exists()) {
+        own
+    } else {
+        args.password_file.clone()
     }
-    Ok(active != kept)
 }
 
 async fn status(config: &Config, output: Output) -> CommandResult {

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::{cli::args::Output, config::section::Span};
+use crate::{
+    cli::{args::Output, setup_args::Consent},
+    config::section::Span,
+};
 
 #[derive(Debug, Args)]
 pub struct Upgrade {
@@ -31,12 +34,18 @@ pub struct Upgrade {
 
 #[derive(Debug, Subcommand)]
 pub enum Step {
-    /// Name everything that prevents an upgrade; runs on the machine of the new primary, and changes nothing
+    /// Make a highly available copy with the new version next to the cluster, let it follow, and compare all rows
+    ///
+    /// Run it as root on any node, after you have installed the new Postgres on all of them. It shows its plan, and asks
+    /// once. It goes on if the terminal is lost. If it stops, run it again.
+    Start(Start),
+
+    /// Name everything that prevents `prepare`; runs on the machine of the new primary, and changes nothing
     ///
     /// It tries pg_upgrade on a copy of the schema, in a temporary directory next to the new data directory.
     Check(Machine),
 
-    /// Make the new cluster, and let it follow; can be repeated
+    /// Make a new cluster that you set up yourself, and let it follow; can be repeated
     ///
     /// The first run refuses DDL from then on, copies the primary to this machine, and converts the copy. Run it again once
     /// the new cluster has a manager, standbys and supervises. Clients notice nothing else.
@@ -83,10 +92,30 @@ pub enum Step {
     },
 
     /// Stay on the new cluster, give up the way back, and allow DDL again
+    ///
+    /// After `start`, it also stops the old cluster, and gives the new one its port, units and files.
     Finish(Sure),
 
     /// Stay on the old cluster, or switch back to it, and allow DDL again
+    ///
+    /// After `start`, it also removes the new cluster, and undoes all changes to the old one.
     Abort(Sure),
+}
+
+impl Step {
+    pub fn is_dry_run(&self) -> bool {
+        match self {
+            Self::Start(Start { consent, .. })
+            | Self::Finish(Sure { consent, .. })
+            | Self::Abort(Sure { consent, .. }) => consent.dry_run,
+            _ => matches!(self, Self::Switch { dry_run: true, .. }),
+        }
+    }
+
+    /// Whether it may work on the nodes for a long time, and goes on where an earlier run has died.
+    pub fn changes_nodes(&self) -> bool {
+        matches!(self, Self::Start(_) | Self::Finish(_) | Self::Abort(_))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -128,8 +157,41 @@ pub struct Held {
 }
 
 #[derive(Debug, Args)]
+pub struct Start {
+    /// The new major version; default: the newest one on this machine
+    #[arg(long, value_name = "VERSION")]
+    pub to: Option<u32>,
+
+    /// The port of the new cluster until `finish`; default: the next free one
+    #[arg(long)]
+    pub port: Option<u16>,
+
+    /// The archive_command of the new cluster, which needs an archive of its own
+    #[arg(long, value_name = "COMMAND")]
+    pub archive_command: Option<String>,
+
+    /// The restore_command that goes with it
+    #[arg(long, value_name = "COMMAND", requires = "archive_command")]
+    pub restore_command: Option<String>,
+
+    /// Restart a synchronous standby although no other one can take its role
+    #[arg(long)]
+    pub without_synchronous: bool,
+
+    #[command(flatten)]
+    pub consent: Consent,
+}
+
+#[derive(Debug, Args)]
 pub struct Sure {
-    /// Do not ask
-    #[arg(long, short)]
-    pub yes: bool,
+    /// Delete the data of the cluster that is given up; also after the upgrade has ended
+    #[arg(long)]
+    pub delete_data: bool,
+
+    /// Restart a synchronous standby although no other one can take its role
+    #[arg(long)]
+    pub without_synchronous: bool,
+
+    #[command(flatten)]
+    pub consent: Consent,
 }

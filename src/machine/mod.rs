@@ -4,6 +4,7 @@
 //! after an error, after a kill, and much later.
 
 pub mod changes;
+pub(crate) mod edit;
 pub(crate) mod place;
 pub(crate) mod record;
 pub(crate) mod systemd;
@@ -28,6 +29,8 @@ pub enum MachineError {
     Record(PathBuf),
     #[error("root has not written {}, so pgcm does not act on it; if you trust its content, run `chown root:` for it", .0.display())]
     ForeignRecord(PathBuf),
+    #[error("neither the user of Postgres nor pgcm may replace {}; let that user own its directory", .0.display())]
+    ReadOnly(PathBuf),
     #[error("cannot change {path}")]
     Change { path: PathBuf, source: io::Error },
     #[error("cannot take on the rights of another user")]

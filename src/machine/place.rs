@@ -12,6 +12,9 @@ use crate::{
 
 pub(crate) const DIRECTORY: &str = "/etc/pgsql-cluster-manager";
 
+/// The name of the second place of a cluster begins with this.
+const SECOND: &str = "upgrade";
+
 /// The first cluster of a machine has no name, and the paths that are pgcm's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -61,8 +64,27 @@ impl Place {
         !self.tls("host.key").exists()
     }
 
+    /// The place of the second supervise that a major upgrade of this cluster needs.
+    pub(crate) fn second(&self) -> Self {
+        let name = self.name.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
+        Self { name: Some(format!("{SECOND}{name}")) }
+    }
+
+    /// The reverse of [`Self::second`]. Any other place stays the same.
+    pub(crate) fn usual(self) -> Self {
+        match self.name().strip_prefix(SECOND) {
+            Some("") => Self::default(),
+            Some(rest) if rest.starts_with('-') => Self { name: Some(rest[1..].to_owned()) },
+            _ => self,
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or("config")
+    }
+
     pub(crate) fn config(&self) -> PathBuf {
-        Path::new(DIRECTORY).join(format!("{}.toml", self.name.as_deref().unwrap_or("config")))
+        Path::new(DIRECTORY).join(format!("{}.toml", self.name()))
     }
 
     pub(crate) fn directory(&self) -> PathBuf {
@@ -77,6 +99,11 @@ impl Place {
 
     pub(crate) fn tls(&self, name: &str) -> PathBuf {
         self.file("tls").join(name)
+    }
+
+    /// The file with the password for a major upgrade.
+    pub(crate) fn upgrade_password(&self) -> PathBuf {
+        self.file("upgrade.password")
     }
 
     pub(crate) fn record(&self) -> PathBuf {
@@ -122,6 +149,10 @@ mod tests {
         );
         let shop = Place::of(Some(&Path::new(DIRECTORY).join("shop.toml"))).expect("a place");
         assert_eq!(shop.unit(AgentKind::Proxy), "pgcm-proxy@shop");
+        assert_eq!(shop.second().unit(AgentKind::Supervise), "pgcm-supervise@upgrade-shop");
+        for place in [first, shop] {
+            assert_eq!([place.second().usual(), place.clone().usual()], [place.clone(), place]);
+        }
         for odd in [
             "/tmp/shop.toml",
             "/etc/pgsql-cluster-manager/a b.toml",

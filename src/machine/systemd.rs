@@ -27,6 +27,30 @@ pub(crate) async fn run(call: Call, command: String) -> Result<(), MachineError>
     ended.or_error(|_, reason| MachineError::Systemd { command, reason }).map(drop)
 }
 
+/// The lines `NAME=VALUE` for these `properties` of `unit`.
+pub(crate) async fn show(unit: &str, properties: &[&str]) -> Result<String, MachineError> {
+    let (wanted, unit) =
+        (format!("--property={}", properties.join(",")), format!("{unit}.service"));
+    let ended =
+        Processes.run(Call::new("systemctl", &["show", &wanted, "--", &unit], LIMIT)).await?;
+    let failed = |_, reason| MachineError::Systemd { command: format!("show {unit}"), reason };
+    Ok(ended.or_error(failed)?.stdout)
+}
+
+/// The value of one `property` of `unit`.
+pub(crate) async fn property(unit: &str, property: &str) -> Result<String, MachineError> {
+    let shown = show(unit, &[property]).await?;
+    Ok(shown.split_once('=').map_or("", |(_, value)| value.trim()).to_owned())
+}
+
+/// The last line that a program of `unit` has printed.
+pub(crate) async fn last_words(unit: &str) -> String {
+    let of = format!("_SYSTEMD_UNIT={unit}.service");
+    let ended =
+        Processes.run(Call::new("journalctl", &[&of, "--output=cat", "--lines=1"], LIMIT)).await;
+    ended.map(|it| one_line(it.stdout.trim()).into_owned()).unwrap_or_default()
+}
+
 /// The last warning or error that the daemon of `unit` has logged `within` this time.
 pub(crate) async fn last_warning(unit: &str, within: Duration) -> Option<String> {
     let since = format!("--since=-{}s", within.as_secs() + 5);

@@ -10,6 +10,7 @@ pub mod pacemaker;
 pub mod patroni;
 pub mod profile;
 pub mod setup;
+pub mod upgrade;
 
 use std::{error::Error, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 

@@ -6,7 +6,9 @@ use pgcm_postgres::observer::Postgres;
 
 use crate::{
     config::{Config, Manager},
-    manager::{ClusterManager, ManagerError, pacemaker, patroni, setup::Setup},
+    manager::{
+        ClusterManager, ManagerError, pacemaker, patroni, setup::Setup, upgrade::SecondCluster,
+    },
     model::{Apart, Finding, ReportedFailure, ShownFailure},
     store::{Store, StoreError},
 };
@@ -43,6 +45,8 @@ pub trait Profile: Debug + Sync {
     fn component(&self) -> &'static str;
 
     fn setup(&self) -> &'static dyn Setup;
+
+    fn second_cluster(&self) -> &'static dyn SecondCluster;
 
     fn advice(&self, on: Advice<'_>) -> String;
 

@@ -261,6 +261,8 @@ catalogue! {
     UpgradeArchive "upgrade-archive" UpgradeOverridable,
     /// Refuses: a setting that can change what statements do differs between the clusters. Warns of other settings.
     UpgradeConfiguration "upgrade-configuration" UpgradeOverridable,
+    /// Refuses: a floating address, or an HAProxy that confd configures, leads nowhere during a part of `finish`.
+    UpgradeDetours "upgrade-detours" UpgradeOverridable,
     /// Refuses: a foreign server or dblink may connect to this cluster, and would not follow a switch.
     UpgradeConnections "upgrade-connections" UpgradeOverridable,
     /// Refuses: an object was changed in both clusters, and their versions print it differently.
@@ -279,6 +281,8 @@ catalogue! {
     UpgradeLogin "upgrade-login",
     /// Refuses: this machine lacks a program, an extension, or room for the copy.
     UpgradeMachine "upgrade-machine",
+    /// Refuses: `finish` cannot reach or restart all nodes. The override skips those that `pgcm leave` has removed.
+    UpgradeNodes "upgrade-nodes" UpgradeOverridable,
     /// Refuses: the partitions of a table run out within a day. Otherwise it says when they do.
     UpgradePartitions "upgrade-partitions" UpgradeOverridable,
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.

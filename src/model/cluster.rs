@@ -62,6 +62,9 @@ pub struct ClusterView {
     /// The port of Postgres on each node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
+    /// Only a proxy sets this, for its own files: the port that templates name, while an upgrade gives the nodes others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_port: Option<u16>,
     /// Proxies use it while the primary's supervise does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_lock: Option<LeaderLock>,
@@ -100,6 +103,7 @@ impl ClusterView {
             unconfirmed: Vec::new(),
             priorities: BTreeMap::new(),
             ports: BTreeMap::new(),
+            usual_port: None,
             leader_lock: None,
             web_port: None,
             quorum: true,

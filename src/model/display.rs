@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::model::{AgentKind, EventKind, Verdict, change, invitation, upgrade};
+use crate::model::{AgentKind, EventKind, Verdict, change, invitation, rollout, upgrade};
 
 macro_rules! display_as_serialized {
     ($($name:ty),+) => {
@@ -18,3 +18,4 @@ macro_rules! display_as_serialized {
 
 display_as_serialized!(AgentKind, EventKind, Verdict);
 display_as_serialized!(change::Kind, invitation::Role, upgrade::Side, upgrade::State);
+display_as_serialized!(rollout::Limit);

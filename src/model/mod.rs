@@ -22,6 +22,7 @@ pub mod observation;
 pub mod operation;
 pub mod registration;
 pub mod rewind;
+pub mod rollout;
 pub mod upgrade;
 
 pub use self::operation::{Effect, Operation};

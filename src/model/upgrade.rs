@@ -12,7 +12,7 @@ pub const SHARED: &str = "/upgrade/";
 pub const STATE: &str = "/upgrade/state";
 /// It has a lease, so the fence of a switch that died ends by itself.
 pub const INTENT: &str = "/upgrade/intent";
-/// Held by `prepare`, `finish` and `abort`. A copy takes hours, and must not prevent failovers.
+/// Held by `start`, `prepare`, `finish` and `abort`. A copy takes hours, and must not prevent failovers.
 pub const UPGRADE_LOCK: &str = "/upgrade/lock";
 /// The supervises of the passive cluster keep all their other keys below this prefix.
 pub const PASSIVE: &str = "/passive";

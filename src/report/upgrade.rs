@@ -3,10 +3,11 @@
 use serde::Serialize;
 
 use crate::{
-    checks::upgrade::problems,
+    checks::upgrade::{of_rollout, problems},
     model::{
         ClusterView, Finding,
-        upgrade::{Report, Side, Upgrade},
+        rollout::Stage,
+        upgrade::{Report, Side, State, Upgrade},
     },
     store::upgrade::Stored,
 };
@@ -24,9 +25,12 @@ pub struct UpgradeStatus {
     /// When both clusters had the same rows, unless one had a failover since.
     pub verified_at: Option<String>,
     pub problems: Vec<Finding>,
+    /// How far `start`, `finish` or `abort` has come on the nodes. Absent after their end, and with `prepare`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stage: Option<Stage>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct SideStatus {
     /// `None` until the copy is converted.
     pub version: Option<u32>,
@@ -40,7 +44,38 @@ pub struct SideStatus {
 impl UpgradeStatus {
     /// `None` if no upgrade has ever begun.
     pub fn of(stored: &Stored) -> Option<Self> {
-        let upgrade = stored.upgrade.as_ref()?;
+        let Some(rollout) = stored.open_rollout() else {
+            return Some(Self::of_upgrade(stored, stored.upgrade.as_ref()?));
+        };
+        let is_its = |it: &&Upgrade| {
+            !it.has_ended()
+                || (it.old.system_identifier == rollout.old && rollout.stage != Stage::Admitting)
+        };
+        let mut status = stored
+            .upgrade
+            .as_ref()
+            .filter(is_its)
+            .map_or_else(|| Self::before_copy(stored), |it| Self::of_upgrade(stored, it));
+        status.problems.extend(of_rollout(rollout, stored.command().is_some()));
+        Some(Self { stage: Some(rollout.stage), ..status })
+    }
+
+    /// While `start` gets the old cluster ready.
+    fn before_copy(stored: &Stored) -> Self {
+        Self {
+            state: State::Preparing.to_string(),
+            started_at: stored.command().map(|it| it.started_at).unwrap_or_default(),
+            active: Side::Old,
+            databases: Vec::new(),
+            old: SideStatus { cluster: stored.active.clone(), ..SideStatus::default() },
+            new: SideStatus::default(),
+            verified_at: None,
+            problems: Vec::new(),
+            stage: None,
+        }
+    }
+
+    fn of_upgrade(stored: &Stored, upgrade: &Upgrade) -> Self {
         let [old, new] = [Side::Old, Side::New].map(|side| SideStatus::of(stored, upgrade, side));
         let timelines =
             [&old, &new].map(|it| it.cluster.as_ref().map_or(0, |view| view.primary.timeline));
@@ -50,7 +85,8 @@ impl UpgradeStatus {
             _ if stored.intent.is_some() => "switching".to_owned(),
             _ => upgrade.state.to_string(),
         };
-        Some(Self {
+        Self {
+            stage: None,
             state,
             started_at: upgrade.started_at.clone(),
             active: upgrade.active,
@@ -63,7 +99,7 @@ impl UpgradeStatus {
             problems: problems(upgrade, [old.report.as_ref(), new.report.as_ref()]),
             old,
             new,
-        })
+        }
     }
 
     pub fn side(&self, side: Side) -> &SideStatus {

@@ -3,7 +3,12 @@
 use std::{error::Error, future::Future, io, iter, sync::Arc, time::Duration};
 
 use pgcm_postgres::terminated::Terminated;
-use pgcm_system::{clock, error::chain, printable::one_line, span::millis};
+use pgcm_system::{
+    clock,
+    error::chain,
+    printable::{from_json, one_line},
+    span::millis,
+};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio_rustls::rustls::{self, CertificateError as Verdict};
 use tonic::{
@@ -12,8 +17,16 @@ use tonic::{
 };
 
 use crate::{
-    model::{Ahead, Exchange, Primary},
-    rpc::{BUSY, REASON, STALE_TOKEN, answer::printable, convert::all, pb},
+    model::{
+        Ahead, Exchange, Primary,
+        rollout::{Answer, Order},
+    },
+    rpc::{
+        BUSY, REASON, STALE_TOKEN,
+        answer::printable,
+        convert::all,
+        pb::{self, upgrade_client::UpgradeClient},
+    },
     tls::Certificates,
 };
 
@@ -54,7 +67,7 @@ pub enum PeerError {
 #[derive(Debug, Clone)]
 pub struct Peer {
     name: String,
-    client: pb::agent_client::AgentClient<Channel>,
+    channel: Channel,
 }
 
 impl Peer {
@@ -87,13 +100,12 @@ impl Peer {
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE)
             .keep_alive_while_idle(true);
-        let client = pb::agent_client::AgentClient::new(endpoint.connect_lazy());
-        Ok(Self { name: name.to_owned(), client })
+        Ok(Self { name: name.to_owned(), channel: endpoint.connect_lazy() })
     }
 
     /// The generated gRPC client.
     pub fn client(&self) -> pb::agent_client::AgentClient<Channel> {
-        self.client.clone()
+        pb::agent_client::AgentClient::new(self.channel.clone())
     }
 
     pub fn name(&self) -> &str {
@@ -276,6 +288,15 @@ impl Peer {
         let request = pb::UnmigrateRequest { attempt: Some(attempt) };
         let what = "withdraw the request to move the primary";
         Ok(self.within(what, limit, self.client().unmigrate(request)).await?.removed)
+    }
+
+    /// Has root on the agent's node do a task of a major upgrade.
+    pub async fn task(&self, order: &Order, limit: Duration) -> Result<Answer, PeerError> {
+        let (what, mut client) =
+            ("do its part of the upgrade", UpgradeClient::new(self.channel.clone()));
+        let request = pb::TaskRequest { order: serde_json::to_string(order).unwrap_or_default() };
+        let answer = self.within(what, limit, client.task(request)).await?.answer;
+        from_json(&answer).map_err(|error| self.refused(what, error))
     }
 
     async fn within<T: Serialize + DeserializeOwned>(

@@ -16,6 +16,7 @@ mod pooler;
 pub mod record;
 pub(crate) mod undo;
 mod units;
+pub(crate) mod upgrade;
 
 use std::{fs::File, path::PathBuf};
 

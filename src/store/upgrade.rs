@@ -4,13 +4,26 @@ use crate::{
     model::{
         Attempt, CLUSTER, ClusterView, LOCK, MASTER,
         format::encode,
-        upgrade::{INTENT, Intent, PASSIVE, PASSIVE_CLUSTER, Report, STATE, Side, Upgrade},
+        rollout::{ROLLOUT, Rollout},
+        upgrade::{
+            INTENT, Intent, PASSIVE, PASSIVE_CLUSTER, Report, STATE, Side, UPGRADE_LOCK, Upgrade,
+        },
     },
     store::{Put, Snapshot, Store, StoreError, Swap, backend::Write, cluster::published},
 };
 
-pub const KEYS: [&str; 8] =
-    [STATE, INTENT, Side::Old.key(), Side::New.key(), MASTER, CLUSTER, PASSIVE_CLUSTER, LOCK];
+pub const KEYS: [&str; 10] = [
+    STATE,
+    INTENT,
+    Side::Old.key(),
+    Side::New.key(),
+    MASTER,
+    CLUSTER,
+    PASSIVE_CLUSTER,
+    LOCK,
+    ROLLOUT,
+    UPGRADE_LOCK,
+];
 pub const PASSIVE_AGENTS: &str = "/passive/agents/";
 
 impl Snapshot {
@@ -29,6 +42,8 @@ pub struct Stored {
     /// `None` also if it cannot be read.
     pub upgrade: Option<Upgrade>,
     pub intent: Option<Intent>,
+    /// That of the last upgrade which `pgcm upgrade start` began.
+    pub rollout: Option<Rollout>,
     /// The views of the cluster that clients use, and of the other one.
     pub active: Option<ClusterView>,
     pub passive: Option<ClusterView>,
@@ -49,6 +64,7 @@ impl Stored {
         };
         Self {
             intent: snapshot.parsed(INTENT),
+            rollout: snapshot.parsed(ROLLOUT),
             active: snapshot.parsed(CLUSTER),
             passive: snapshot.parsed(PASSIVE_CLUSTER).filter(is_other),
             lock: snapshot.parsed(LOCK),
@@ -59,6 +75,16 @@ impl Stored {
 
     pub fn report(&self, side: Side) -> Option<Report> {
         self.snapshot.parsed(side.key())
+    }
+
+    /// The rollout, unless it has ended.
+    pub fn open_rollout(&self) -> Option<&Rollout> {
+        self.rollout.as_ref().filter(|it| !it.has_ended())
+    }
+
+    /// The command that works on the upgrade now.
+    pub fn command(&self) -> Option<Attempt> {
+        self.snapshot.parsed(UPGRADE_LOCK)
     }
 
     /// The attempt that is about to hold clients, or holds them.
@@ -90,6 +116,16 @@ impl Store {
         let reports = [Side::Old, Side::New].map(|side| Write::Delete(side.key().to_owned()));
         changes.extend(reports.into_iter().filter(|_| anew));
         self.transact(&[stored.snapshot.unchanged(STATE)], changes).await
+    }
+
+    /// Replaces the rollout, unless it has changed since `stored`.
+    pub async fn put_rollout(
+        &self,
+        stored: &Stored,
+        rollout: &Rollout,
+    ) -> Result<Swap, StoreError> {
+        self.put_if(&[stored.snapshot.unchanged(ROLLOUT)], &[Put::new(ROLLOUT, encode(rollout))])
+            .await
     }
 
     /// Writes the `report` of one `side`, unless the state has changed since `stored`.

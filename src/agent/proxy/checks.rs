@@ -20,7 +20,7 @@ use crate::{
     },
     model::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
-        finding::joined, upgrade::PASSIVE_TARGET,
+        finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
     },
     pgbouncer::{Console, secrets},
 };
@@ -62,6 +62,9 @@ impl Checks for ProxyChecks {
     /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
     /// a start, two seconds.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        if terms.target.as_deref() == Some(UPGRADE_TARGET) {
+            return Vec::from_iter(self.destinations.borrow().fixed(&self.node));
+        }
         let is_for_upgrade = terms.target.as_deref() == Some(PASSIVE_TARGET);
         if is_for_upgrade {
             // That cluster may have been published since the last poll.

@@ -30,6 +30,9 @@ pub struct Context {
     system_identifier: Option<String>,
     /// This node's standby or the primary, for a PgBouncer on a Postgres node. See [`LOCAL_OR_PRIMARY`].
     local_or_primary: Server,
+    /// See [`ClusterView::usual_port`].
+    #[serde(skip)]
+    pub(super) usual_port: Option<u16>,
 }
 
 /// The variable for a PgBouncer that serves the Postgres of its own node. It is that server, or the primary while clients
@@ -58,16 +61,20 @@ struct StandbyVariable {
 impl Context {
     pub fn new(address: IpAddr, view: Option<&ClusterView>) -> Self {
         let standbys = view.map(connected);
-        let is_reader = |standby: &&StandbyVariable| {
-            view.is_some_and(|view| view.readers.contains(&standby.name))
-        };
         let port = view.and_then(|view| view.ports.get(&view.primary.name).copied());
+        let usual_port = port.and(view.and_then(|view| view.usual_port));
+        let is_reader = |standby: &&StandbyVariable| {
+            // A database of PgBouncer has one port for all its hosts.
+            view.is_some_and(|view| view.readers.contains(&standby.name))
+                && (usual_port.is_none() || standby.port == port)
+        };
         Self {
             local_or_primary: Server { address, port },
             readers: standbys.iter().flatten().filter(is_reader).cloned().collect(),
             standbys,
             host: address.to_string(),
             port,
+            usual_port,
             primary: view.map(|view| view.primary.clone()),
             system_identifier: view.map(|view| view.system_identifier.clone()),
         }

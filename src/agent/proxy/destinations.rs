@@ -94,12 +94,22 @@ impl Destinations {
     pub(super) fn fenced(&self, own: &str) -> Option<Finding> {
         // That finding has the better remedy for the databases whose host follows.
         let is_told = self.kept_port(PASSIVE_TARGET).is_some();
+        self.staying(&self.passive.as_ref()?.files, own, |name| {
+            !(is_told && self.placement.follows(name))
+        })
+    }
+
+    /// The same before the upgrade begins, for the databases that name a node of this cluster.
+    pub(super) fn fixed(&self, own: &str) -> Option<Finding> {
+        self.staying(&self.nodes.first()?.files, own, |name| self.placement.stays(name))
+    }
+
+    /// A finding for those databases in `files` that `count`, and lead to a node of this cluster.
+    fn staying(&self, files: &Files, own: &str, count: impl Fn(&str) -> bool) -> Option<Finding> {
         let stays = |it: &&Entry<'_>| {
-            it.is_database()
-                && !(is_told && self.placement.follows(it.key))
-                && self.nodes.iter().any(|node| node.serves(it, own))
+            it.is_database() && count(it.key) && self.nodes.iter().any(|node| node.serves(it, own))
         };
-        let entries = self.passive.as_ref()?.files.entries();
+        let entries = files.entries();
         let names = Vec::from_iter(entries.iter().filter(stays).map(|it| it.key));
         let words = format!(
             "the switch would lock out the clients of these databases of PgBouncer, which stay with the present \

@@ -18,6 +18,7 @@ pub mod logins;
 pub mod lost;
 mod mistakes;
 pub mod outage;
+mod ports;
 pub mod reload;
 pub mod render;
 pub mod render_check;
@@ -64,7 +65,7 @@ use crate::{
             state::{Leader, Part},
         },
     },
-    model::{AGENTS, CLUSTER, ClusterView, MASTER},
+    model::{AGENTS, CLUSTER, ClusterView, MASTER, rollout::Stage},
     pgbouncer::{Console, files::Files},
     store::{Store, upgrade::Stored},
 };
@@ -245,7 +246,7 @@ impl Proxy {
 
     /// What to render according to etcd, and what is followed afterwards; `None` if etcd gives no usable answer.
     async fn read(&mut self) -> Option<(Desired, Followed)> {
-        let Stored { snapshot, upgrade, passive, .. } = match self.store.upgrade().await {
+        let Stored { snapshot, upgrade, passive, rollout, .. } = match self.store.upgrade().await {
             Ok(stored) => stored,
             Err(error) => {
                 self.note(Part::Etcd, Some(chain(&error).to_string()));
@@ -256,16 +257,22 @@ impl Proxy {
         self.note(Part::Etcd, None);
         self.now.read_unix_ms = clock::unix_ms();
         self.gate.observe_lock(&snapshot);
-        let passive = passive.filter(|_| upgrade.is_some_and(|it| !it.has_ended()));
+        let usual_port = rollout.as_ref().filter(|it| !it.has_ended()).map(|it| it.usual_port);
+        let is_running = upgrade.is_some_and(|it| !it.has_ended());
+        let runs_on = rollout.is_some_and(|it| it.stage <= Stage::Retiring);
+        self.routing.other_primary =
+            passive.as_ref().filter(|_| is_running || runs_on).map(|it| it.primary.name.clone());
+        let passive = passive.filter(|_| is_running).map(|view| ClusterView { usual_port, ..view });
         if passive.as_ref().map(|it| &it.primary) != self.passive.as_ref().map(|it| &it.primary) {
             self.checked_templates = None;
         }
         self.passive = passive;
         let master = snapshot.get(MASTER);
         let cluster = snapshot.get(CLUSTER).map(|entry| entry.value.as_str());
-        let wanted = desired(master.map(|entry| entry.value.as_str()), cluster)
+        let mut wanted = desired(master.map(|entry| entry.value.as_str()), cluster)
             .inspect_err(|why| self.note(Part::Value, Some(why.to_string())))
             .ok()?;
+        wanted.view.iter_mut().for_each(|view| view.usual_port = usual_port);
         let supervise =
             wanted.view.as_ref().map(|it| format!("{AGENTS}{}/supervise", it.primary.name));
         self.routing

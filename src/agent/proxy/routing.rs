@@ -39,6 +39,8 @@ pub(super) struct Routing {
     clients_seen: Option<Instant>,
     /// `observed_at` of the view in etcd when PgBouncer began to use the floating address.
     published_before_detour: Option<String>,
+    /// The primary of the passive cluster in a major upgrade. A load balancer may ask that cluster's manager.
+    pub other_primary: Option<String>,
     pub link: Link,
 }
 
@@ -152,13 +154,17 @@ impl Proxy {
     /// The template variables for the primary in `wanted`, with `local_or_primary` set for this machine.
     pub(super) fn context(&mut self, wanted: &Desired) -> Context {
         let context = Context::new(wanted.address, wanted.view.as_ref());
-        let Routing { own: Some((name, address)), writers, .. } = &mut self.routing else {
+        let Routing { own: Some((name, address)), writers, other_primary, .. } = &mut self.routing
+        else {
             return context;
         };
         let Some(view) = &wanted.view else { return context };
-        writers.note_role(view.primary.name == *name, clock::unix_ms());
+        let gets_writers = view.primary.name == *name || other_primary.as_ref() == Some(name);
+        writers.note_role(gets_writers, clock::unix_ms());
         let is_node = view.nodes().chain(&view.offline).any(|it| it == name);
-        if is_node && *writers == Writers::None {
+        // The standbys of an upgrade are fenced until they have replayed the switch, and change their port later.
+        let is_usable = view.usual_port.is_none() || view.readers.contains(name);
+        if is_node && is_usable && *writers == Writers::None {
             return context.on_standby(*address.borrow(), view.ports.get(name).copied());
         }
         context

@@ -15,7 +15,7 @@ use minijinja::{
 };
 use pgcm_system::files::LONGEST;
 
-use crate::agent::proxy::context::Context;
+use crate::agent::proxy::{context::Context, ports};
 
 /// A template that cannot be rendered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +56,10 @@ const STACK_BYTES: usize = 64 << 20;
 /// For a syntax error and for every unknown name: an unknown name never renders as an empty string. Also for a template
 /// that takes too many steps, or that is so complex that the engine would run out of stack.
 pub fn render(file: &str, source: &str, context: &Context) -> Result<String, TemplateError> {
-    let translated = translate(source);
+    let translated = match context.usual_port {
+        Some(usual) => translate(&ports::following(source, usual)),
+        None => translate(source),
+    };
     if let Some(line) = too_complex(&translated) {
         return Err(TemplateError {
             file: file.to_owned(),

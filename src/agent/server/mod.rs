@@ -1,4 +1,5 @@
-//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `pgcm.v1.Authority`, `grpc.health.v1` and `grpc.reflection.v1`.
+//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `pgcm.v1.Authority`, `pgcm.v1.Upgrade`, `grpc.health.v1` and
+//! `grpc.reflection.v1`.
 //!
 //! Callers must show a certificate of the cluster's CA. A call that changes something must also name its attempt and
 //! contain a fencing token. All arguments are checked before anything is changed.
@@ -9,6 +10,7 @@ pub mod caller;
 pub mod incoming;
 pub mod look;
 pub mod service;
+pub mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -58,6 +60,7 @@ pub struct Parts {
     pub follower: Option<Arc<Follower>>,
     pub mover: Option<Arc<Mover>>,
     pub authority: Option<Arc<Authority>>,
+    pub tasks: Option<tasks::Tasks>,
     pub checks: Arc<dyn Checks>,
     pub view: Option<LatestView>,
     /// Rejects stale fencing tokens. It is shared with all other code that sees tokens.
@@ -148,7 +151,7 @@ pub async fn serve(
     info!(log, "serving the API"; "event" => "api.serve.begin",
         "address" => listener.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string()));
     let certificates = api.options.certificates.clone();
-    let authority = api.parts.authority.clone();
+    let (authority, tasks) = (api.parts.authority.clone(), api.parts.tasks.clone());
     let admit = axum::middleware::from_fn_with_state(authority.is_some(), caller::admit);
     let mut services = Routes::new(health_service)
         .add_service(reflection)
@@ -156,6 +159,9 @@ pub async fn serve(
     if let Some(authority) = authority.map(pb::authority_server::AuthorityServer::from_arc) {
         // Strangers may send these.
         services = services.add_service(authority.max_decoding_message_size(64 << 10));
+    }
+    if let Some(tasks) = tasks {
+        services = services.add_service(pb::upgrade_server::UpgradeServer::new(tasks));
     }
     let guarded = services.into_axum_router().layer(admit);
     let serving = Server::builder()

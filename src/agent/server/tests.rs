@@ -59,6 +59,7 @@ async fn start_server() -> Server {
         follower: None,
         mover: None,
         authority: None,
+        tasks: None,
         checks: Arc::new(NothingFound),
         view: Some(Arc::new(|| Some(view()))),
         gate: gate.clone(),

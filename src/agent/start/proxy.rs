@@ -96,6 +96,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         follower: has_pgbouncer.then_some(follower),
         mover: None,
         authority: None,
+        tasks: None,
         checks: Arc::new(checks),
         view: None,
         gate: daemon.gate.clone(),

@@ -21,7 +21,7 @@ use crate::{
         daemon::{self, Daemon, DaemonError},
         monitored::Monitored,
         mover::Mover,
-        server::Parts,
+        server::{Parts, tasks::Tasks},
         supervise::{
             checks::SuperviseChecks,
             history_metrics::HistoryMetrics,
@@ -103,6 +103,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         follower: None,
         mover: Some(mover),
         authority,
+        tasks: Some(Tasks { config_file: config.source.path.clone() }),
         checks: Arc::new(checks),
         view: Some(Arc::new(move || latest.borrow().view().cloned())),
         gate: daemon.gate.clone(),

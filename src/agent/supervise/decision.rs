@@ -98,6 +98,7 @@ pub fn decide(
         unconfirmed: unconfirmed(seen, &facts.standbys),
         priorities: priorities(seen),
         ports: ports(seen),
+        usual_port: None,
         leader_lock: seen.leader_lock.clone(),
         quorum: seen.has_quorum(),
         system_identifier: facts.system_identifier.clone(),

@@ -5,11 +5,12 @@ mod objects;
 use std::collections::BTreeSet;
 
 use pgcm_postgres::upgrade::survey::Capacity;
-use pgcm_system::printable::first_names;
+use pgcm_system::printable::{first_names, one_line};
 
 pub(crate) use crate::checks::upgrade::objects::{of_objects, of_superusers};
 use crate::model::{
     Check, ClusterView, Finding,
+    rollout::Rollout,
     upgrade::{Report, Side, State, Stuck, Upgrade, Verified},
 };
 
@@ -53,17 +54,18 @@ pub(crate) fn of_capacity(capacity: &Capacity, databases: usize, slot_limit: &st
 
 /// What the operator does between the two runs of `prepare`.
 pub(crate) const START_NEW: &str = "let a cluster manager start the new cluster, add standbys and supervises \
-                                    (docs/guides/upgrade.md), and run again: pgcm upgrade prepare";
+                                    (docs/guides/upgrade-by-hand.md), and run again: pgcm upgrade prepare";
 
 /// Why the `upgrade` can be neither verified nor switched.
 pub(crate) fn of_state(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let (words, remedy) = match upgrade.filter(|it| !it.has_ended()) {
-        None => ("no upgrade is running".to_owned(), "begin with: pgcm upgrade check"),
+        None => ("no upgrade is running".to_owned(), "begin with: pgcm upgrade start"),
         Some(upgrade @ Upgrade { broken: Some(why), .. }) => {
             (format!("the upgrade is broken: {why}"), way_out(upgrade))
         }
-        Some(Upgrade { state: State::Preparing, new, .. }) => {
-            let remedy = if new.is_some() { START_NEW } else { "run `pgcm upgrade prepare` again" };
+        Some(Upgrade { state: State::Preparing, .. }) => {
+            let remedy =
+                "let the command that began it, `pgcm upgrade start` or `prepare`, run to its end";
             ("the new cluster is not ready".to_owned(), remedy)
         }
         Some(_) => return None,
@@ -137,6 +139,15 @@ pub(crate) fn repair(stuck: &Stuck) -> &'static str {
             "remove the cause; if rows of a table are in the way, run: pgcm upgrade repair --database NAME --table NAME"
         }
     }
+}
+
+/// A problem if a command has stopped in the middle of the `rollout`, and none `is_at_work`.
+pub(crate) fn of_rollout(rollout: &Rollout, is_at_work: bool) -> Option<Finding> {
+    let (command, work) = rollout.stage.work().filter(|_| !is_at_work)?;
+    let cause =
+        rollout.failure.as_ref().map(|it| format!(": {}", one_line(it))).unwrap_or_default();
+    let words = format!("`pgcm upgrade {command}` has stopped while it was {work}{cause}");
+    Some(Check::UpgradeState.warn(words, format!("run it again: pgcm upgrade {command}")))
 }
 
 /// What `pgcm status` and `pgcm upgrade status` call problems. `reports` are those of the old and the new cluster.

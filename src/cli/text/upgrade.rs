@@ -7,7 +7,11 @@ use crate::{
         words::{ago, held, span},
     },
     exit::Exit,
-    model::upgrade::{Measured, Side},
+    model::{
+        ReportedFinding,
+        rollout::Stage,
+        upgrade::{Measured, Side},
+    },
     operation::{
         driver::pipeline::StepState,
         upgrade::{UpgradeResult, left},
@@ -37,11 +41,20 @@ pub fn outcome(outcome: &UpgradeResult, terminal: Terminal) -> Page {
     page
 }
 
+/// The warnings that the operator sees before a question.
+pub fn findings(all: &[ReportedFinding], terminal: Terminal) -> Page {
+    let mut page = Page::new(terminal);
+    all.iter().for_each(|one| finding(&mut page, one));
+    page
+}
+
 /// One line about the upgrade.
 pub(super) fn summary(status: &UpgradeStatus) -> String {
     let UpgradeStatus { state, started_at, active, .. } = status;
     let guard = if status.side(*active).is_guarded { "; DDL is refused" } else { "" };
-    format!("{state}, begun {}; clients use the {active} cluster{guard}", ago(started_at))
+    let begun =
+        if started_at.is_empty() { String::new() } else { format!(", begun {}", ago(started_at)) };
+    format!("{state}{begun}; clients use the {active} cluster{guard}")
 }
 
 pub fn status(status: Option<&UpgradeStatus>, terminal: Terminal) -> Page {
@@ -50,8 +63,16 @@ pub fn status(status: Option<&UpgradeStatus>, terminal: Terminal) -> Page {
         page.line("no upgrade has begun");
         return page;
     };
-    let mut lines =
-        vec![("Upgrade", summary(status)), ("Old", side(&status.old)), ("New", side(&status.new))];
+    let mut lines = vec![("Upgrade", summary(status))];
+    lines.extend(
+        status
+            .stage
+            .and_then(Stage::work)
+            .map(|(command, work)| ("Stage", format!("`{command}` is {work}"))),
+    );
+    if status.old.version.is_some() {
+        lines.extend([("Old", side(&status.old)), ("New", side(&status.new))]);
+    }
     if status.old.is_guarded && status.new.is_guarded {
         lines.push(("Databases", status.databases.join(", ")));
         lines.extend(lag(status, status.active).map(|words| ("Lag", words)));

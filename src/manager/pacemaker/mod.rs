@@ -16,6 +16,7 @@ mod setup;
 mod stops;
 #[cfg(test)]
 pub(crate) mod tests;
+mod upgrade;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -139,7 +140,7 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
 
     async fn observe(&self) -> Result<Observation, ManagerError> {
         let mut seen = observation(&self.roles().await?);
-        seen.members.iter_mut().for_each(|member| member.port = Some(self.port));
+        seen.members.iter_mut().for_each(|member| member.port = member.port.or(Some(self.port)));
         Ok(seen)
     }
 

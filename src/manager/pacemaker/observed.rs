@@ -1,6 +1,7 @@
 //! What Pacemaker's view of the cluster means to pgcm.
 
 use pgcm_pacemaker::{
+    PORT,
     choice::{self, UNDECIDED},
     cluster::PacemakerError,
     crm_mon::{FenceEvent, Instance, Node, PacemakerView, Role, RoleAfterRemoval},
@@ -92,7 +93,7 @@ fn member(view: &PacemakerView, node: &Node) -> Member {
     Member {
         name: node.name.clone(),
         address: attribute(view, node, "address").and_then(|address| address.parse().ok()),
-        port: None,
+        port: attribute(view, node, PORT).and_then(|port| port.parse().ok()),
         online: node.online,
         is_lost: node.unclean,
         runs_postgres: runs,

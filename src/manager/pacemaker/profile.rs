@@ -13,6 +13,7 @@ use crate::{
         pacemaker::{PacemakerManager, failed_action},
         profile::{Advice, Profile},
         setup::Setup,
+        upgrade::SecondCluster,
     },
     model::{Apart, Check, Finding, NOTABLE, ReportedFailure, ShownFailure},
 };
@@ -31,6 +32,10 @@ impl Profile for Pacemaker {
 
     fn runs_all_clusters(&self) -> bool {
         true
+    }
+
+    fn second_cluster(&self) -> &'static dyn SecondCluster {
+        &Self
     }
 
     fn advice(&self, on: Advice<'_>) -> String {

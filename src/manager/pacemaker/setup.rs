@@ -21,7 +21,7 @@ const ROLE: &str = "pgcm-supervise";
 /// Pacemaker's tools are slow while a machine is busy, and no client waits for these.
 const LIMIT: Duration = Duration::from_secs(30);
 
-fn manager(config: &Config) -> PacemakerManager {
+pub(super) fn manager(config: &Config) -> PacemakerManager {
     let (node, resource) = (config.node.name.clone(), config.pacemaker.resource.clone());
     PacemakerManager {
         port: config.postgres.port,
@@ -29,17 +29,17 @@ fn manager(config: &Config) -> PacemakerManager {
     }
 }
 
-fn find<'a>(cib: &'a Element, name: &str, id: &str) -> Option<&'a Element> {
+pub(super) fn find<'a>(cib: &'a Element, name: &str, id: &str) -> Option<&'a Element> {
     cib.descendants().into_iter().find(|it| it.name == name && it.attribute("id") == id)
 }
 
-fn property<'a>(cib: &'a Element, name: &str) -> Option<&'a str> {
+pub(super) fn property<'a>(cib: &'a Element, name: &str) -> Option<&'a str> {
     let mut all = cib.below(&["configuration", "crm_config", "cluster_property_set", "nvpair"]);
     all.find(|it| it.attribute("name") == name).map(|it| it.attribute("value"))
 }
 
 /// The clones and their primitives that run Postgres, with pgcm's agent, the stock one or PAF.
-fn resources(cib: &Element) -> Vec<(&Element, &Element)> {
+pub(super) fn resources(cib: &Element) -> Vec<(&Element, &Element)> {
     let clones =
         cib.descendants().into_iter().filter(|it| ["clone", "master"].contains(&&*it.name));
     let all = clones.flat_map(|clone| clone.descendants().into_iter().map(move |it| (clone, it)));
@@ -89,20 +89,20 @@ impl PacemakerManager {
     }
 
     /// Adds `xml` to the section `scope`, which may be missing.
-    async fn add(&self, scope: &str, xml: &str) -> Result<(), PacemakerError> {
+    pub(super) async fn add(&self, scope: &str, xml: &str) -> Result<(), PacemakerError> {
         let xml = format!("<configuration><{scope}>{xml}</{scope}></configuration>");
         let args = ["--modify", "--allow-create", "--scope", "configuration", "--xml-text", &xml];
         self.pacemaker.tool("cibadmin", &args).await.map(drop)
     }
 
-    async fn delete(&self, xpath: &str) -> Result<(), PacemakerError> {
+    pub(super) async fn delete(&self, xpath: &str) -> Result<(), PacemakerError> {
         self.pacemaker.tool("cibadmin", &["--delete", "--xpath", xpath]).await.map(drop)
     }
 
     /// An empty `value` removes the property.
-    async fn set_acl(&self, value: &str) -> Result<(), PacemakerError> {
+    pub(super) async fn set_property(&self, name: &str, value: &str) -> Result<(), PacemakerError> {
         let change = if value.is_empty() { &["--delete"][..] } else { &["--update", value] };
-        let args = [&["--type", "crm_config", "--name", "enable-acl"], change].concat();
+        let args = [&["--type", "crm_config", "--name", name], change].concat();
         self.pacemaker.tool("crm_attribute", &args).await.map(drop)
     }
 }
@@ -185,7 +185,7 @@ impl Setup for Pacemaker {
                    <acl_target id="{USER}"><role id="{ROLE}"/></acl_target>"#
             );
             manager.add("acls", &xml).await?;
-            manager.set_acl("true").await?;
+            manager.set_property("enable-acl", "true").await?;
         }
         if have_all_joined && find(&cib, "alert", "pgcm").is_none() {
             // pgcm's own agent announces a promotion without a new process.
@@ -218,7 +218,7 @@ impl Setup for Pacemaker {
             manager.delete("//alert[@id='pgcm']").await?;
         }
         if let Some(before) = ours("acl_role", ROLE) {
-            manager.set_acl(before.trim()).await?;
+            manager.set_property("enable-acl", before.trim()).await?;
             let target = format!("//acl_target[@id='{USER}']");
             match find(&cib, "acl_target", USER).map(|it| it.children.len()) {
                 Some(1) => manager.delete(&target).await?,

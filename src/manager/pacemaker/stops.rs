@@ -46,14 +46,23 @@ pub(super) enum RestartError {
 impl<R: Run + 'static> PacemakerManager<R> {
     /// A constraint stops it, because the user of supervise may change nothing else.
     pub(super) async fn restart_standby(&self, limit: Duration) -> Result<(), ManagerError> {
+        self.restart_standby_with(limit, async { Ok(()) }).await
+    }
+
+    /// The same, and does `change` while Postgres is stopped.
+    pub(super) async fn restart_standby_with(
+        &self,
+        limit: Duration,
+        change: impl Future<Output = Result<(), ManagerError>>,
+    ) -> Result<(), ManagerError> {
         let resource = self.pacemaker.resource().to_owned();
         let clone = self.last().await?.clone.ok_or(PacemakerError::NoClone { resource })?;
         let id = location::restart_id(&clone);
         let stops = async {
             self.pacemaker.ban(&id, &clone, &self.node, &clock::rfc3339_after(BANNED)).await?;
             match self.until("stop", BANNED.min(limit), |role| role.is_none()).await {
-                Err(RestartError::Late(_)) => Ok::<_, ManagerError>(()),
-                other => Ok(other?),
+                Ok(()) | Err(RestartError::Late(_)) => change.await,
+                Err(other) => Err(other.into()),
             }
         };
         let stopped = stops.await;

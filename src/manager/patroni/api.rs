@@ -223,7 +223,18 @@ impl Api {
         self.read("/config", self.limit).await
     }
 
-    /// The same while clients wait.
+    /// The same with all that it has.
+    pub(super) async fn whole_dynamic(&self) -> Result<Value, PatroniError> {
+        self.read("/config", self.limit).await
+    }
+
+    /// Makes the member read its own files again, now.
+    pub(super) async fn reload(&self) -> Result<(), PatroniError> {
+        self.order("/reload", &json!({}), self.limit).await?;
+        self.wake().await
+    }
+
+    /// The same as [`Self::dynamic`] while clients wait.
     pub async fn dynamic_now(&self) -> Result<Dynamic, PatroniError> {
         self.read("/config", BRIEF).await
     }

@@ -73,7 +73,7 @@ fn missing(dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Fi
 }
 
 /// The command with ours. An existing one is kept. `port` is that of Postgres, if all members have the same.
-fn installed(old: Option<&str>, port: Option<u16>) -> String {
+pub(super) fn installed(old: Option<&str>, port: Option<u16>) -> String {
     let mut command = match port {
         Some(port) if port == Postgres::default().port => COMMAND.to_owned(),
         Some(port) => format!("{COMMAND} --port {port}"),
@@ -83,6 +83,11 @@ fn installed(old: Option<&str>, port: Option<u16>) -> String {
         command += &format!("{SEPARATOR}{other}");
     }
     command
+}
+
+/// Whether Patroni runs ours with this `command`.
+pub(super) fn is_ours(command: &str) -> bool {
+    command.starts_with(COMMAND)
 }
 
 /// The command without ours.

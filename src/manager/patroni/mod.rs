@@ -25,9 +25,11 @@ mod shortcut;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod upgrade;
 mod values;
 mod vip_manager;
 mod yaml;
+mod yaml_edit;
 
 use std::{
     path::PathBuf,

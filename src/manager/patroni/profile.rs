@@ -14,6 +14,7 @@ use crate::{
         },
         profile::{Advice, Profile},
         setup::Setup,
+        upgrade::SecondCluster,
     },
 };
 
@@ -27,6 +28,10 @@ impl Profile for Patroni {
     }
 
     fn setup(&self) -> &'static dyn Setup {
+        &Self
+    }
+
+    fn second_cluster(&self) -> &'static dyn SecondCluster {
         &Self
     }
 

@@ -39,24 +39,32 @@ pub(super) fn place(process: &Running) -> Option<PathBuf> {
 }
 
 pub(super) fn settings(process: &Running) -> Result<Settings, SettingsError> {
-    let variables = proc::environment(process.pid);
+    read(place(process), &proc::environment(process.pid), process.path(""))
+}
+
+/// The settings of a Patroni that reads the file or directory at `place`, has these `variables`, and runs in `directory`.
+pub(super) fn read(
+    place: Option<PathBuf>,
+    variables: &[(String, String)],
+    directory: PathBuf,
+) -> Result<Settings, SettingsError> {
     let parse = |path: &Path, text: &str| {
         let wrong = |source| SettingsError::Yaml { path: path.to_owned(), source };
         yaml::read(files::without_mark(text)).map_err(wrong)
     };
     let read = |path: &PathBuf| parse(path, &files::read_commented(path)?);
-    let texts: Result<Vec<Value>, _> = match place(process) {
+    let texts: Result<Vec<Value>, _> = match place {
         Some(place) => files_at(place).iter().map(read).collect(),
         None => {
             let whole = variables.iter().filter(|(name, _)| name == "PATRONI_CONFIGURATION");
             whole.map(|(name, text)| parse(Path::new(name), text)).collect()
         }
     };
-    Ok(Settings::new(texts?, &variables, process.path("")))
+    Ok(Settings::new(texts?, variables, directory))
 }
 
 /// The file itself, or those in the directory, in the order in which Patroni reads them.
-fn files_at(place: PathBuf) -> Vec<PathBuf> {
+pub(super) fn files_at(place: PathBuf) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(&place) else { return vec![place] };
     let is_yaml =
         |it: &PathBuf| it.extension().is_some_and(|it| it == "yml" || it == "yaml") && it.is_file();

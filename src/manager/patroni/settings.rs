@@ -14,13 +14,13 @@ const OTHER_STORES: [&str; 5] = ["consul", "zookeeper", "exhibitor", "kubernetes
 
 #[derive(Clone, Default)]
 pub(super) struct Settings {
-    all: Value,
+    pub(super) all: Value,
     /// Relative paths begin here.
     directory: PathBuf,
 }
 
 /// Puts `new` over `old`. Null removes a key.
-fn patch(old: &mut Value, new: Value) {
+pub(super) fn patch(old: &mut Value, new: Value) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             for (key, value) in new {
@@ -50,7 +50,7 @@ fn of_variable(name: &str) -> Option<Vec<&str>> {
 }
 
 /// The host and the port in `place`, such as `a,b:5432`. Of several hosts, the first.
-fn split(place: &str) -> (&str, Option<u16>) {
+pub(super) fn split(place: &str) -> (&str, Option<u16>) {
     let parts = place.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.map_or((place, None), |(host, port)| (host, Some(port)));
     (host.split(',').next().unwrap_or(host).trim().trim_matches(['[', ']']), port)
@@ -83,7 +83,7 @@ impl Settings {
     }
 
     /// The value at a `path` such as `/restapi/listen`.
-    fn text(&self, path: &str) -> Option<&str> {
+    pub(super) fn text(&self, path: &str) -> Option<&str> {
         self.all.pointer(path)?.as_str().filter(|it| !it.is_empty())
     }
 

@@ -58,7 +58,8 @@ pub struct RestartOptions {
     pub only_pending: bool,
     /// The command to run for each node instead of the restart, with its name in place of `{node}`. Empty: none.
     pub command: Vec<String>,
-    /// The `command` as the operator typed it. It tells whether an earlier run is continued.
+    /// The `command` as the operator typed it. It tells whether an earlier run is continued. Without a `command` it names
+    /// the purpose of [`Watcher::restart`], which a failover does not replace.
     pub typed: Vec<String>,
     pub moves_back: bool,
     /// Forget what an earlier run has done.
@@ -76,6 +77,10 @@ pub trait Watcher: Sync {
     fn tell(&self, line: &str);
     /// Returns the display to which a failover or a restart in place reports its steps.
     fn progress(&self) -> Arc<dyn Progress>;
+    /// Restarts a standby in the caller's own way. `None` leaves that to the supervise of the node.
+    async fn restart(&self, _node: &str, _seen: &ClusterStatus) -> Option<Result<(), Halt>> {
+        None
+    }
 }
 
 /// One run of a rolling restart.
@@ -195,6 +200,7 @@ impl Restart<'_> {
         };
         record.plan.reopen(&cluster);
         record.plan.moves_back = self.options.moves_back;
+        record.plan.only_restarts = self.options.command.is_empty();
         if record.has_rebooted(own_node, &proc::boot()) {
             record.plan.finish(&Step { action: Action::Command, node: own_node.clone() }, &cluster);
         }
@@ -311,7 +317,7 @@ impl Restart<'_> {
 
     async fn look(&self, record: &Record) -> Result<Cluster, Halt> {
         let seen = self.watcher.look().await.map_err(Halt::unanswered)?;
-        let whole = seen.healthy_cluster(&record.nodes, !record.plan.command.is_empty());
+        let whole = seen.healthy_cluster(&record.nodes, !self.options.command.is_empty());
         whole.map_err(|why| Halt::new(format!("the cluster is not whole: {why}"), ""))
     }
 

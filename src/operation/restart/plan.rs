@@ -93,6 +93,9 @@ pub struct Plan {
     done: BTreeSet<String>,
     #[serde(skip)]
     pub moves_back: bool,
+    /// Whether the caller does more in each restart, in place of a command.
+    #[serde(skip)]
+    pub only_restarts: bool,
     /// The nodes that this run has restarted ahead of the others, to lower a limit.
     #[serde(skip)]
     early: BTreeSet<String>,
@@ -143,7 +146,11 @@ impl Plan {
         let is_open = |it: &&Node| self.due.contains(&it.name) && !self.done.contains(&it.name);
         if let Some(standby) = standbys.iter().filter(is_open).min_by_key(|it| it.is_awaited()) {
             return step(
-                if self.command.is_empty() { Action::Restart } else { Action::Command },
+                if self.command.is_empty() || self.only_restarts {
+                    Action::Restart
+                } else {
+                    Action::Command
+                },
                 standby,
             );
         }

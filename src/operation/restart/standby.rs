@@ -112,6 +112,9 @@ impl Restart<'_> {
             .map_err(failed)?;
         let limit = self.options.timeout.min(LONGEST);
         self.note(&format!("restart {node}")).await?;
+        if let Some(ended) = self.or_stop(self.watcher.restart(node, &seen)).await? {
+            return ended;
+        }
         let restarted = peer.restart(self.run.claim(), false, limit, limit + CALL_GRACE);
         self.or_stop(restarted).await?.map(drop).map_err(failed)
     }

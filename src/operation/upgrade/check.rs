@@ -1,23 +1,21 @@
 //! `pgcm upgrade check`: everything that prevents an upgrade, before anything is changed.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use pgcm_postgres::upgrade::{
     Answer, NAME, Sql, schema,
-    survey::{self, Kind},
+    survey::{self, Capacity, Kind},
 };
-use pgcm_system::{error::chain, user::Identity};
+use pgcm_system::error::chain;
 
 use crate::{
     checks::upgrade::{of_capacity, of_objects, of_superusers},
     exit::Exit,
-    manager::{
-        profile::{self, Advice, Profile},
-        setup::USER,
-    },
+    manager::profile::{self, Advice, Profile},
     model::{
-        AGENTS, Check, ClusterView, Finding, Login, Operation,
+        AGENTS, AgentKind, Check, ClusterView, Finding, Login, Operation, ReportedFinding,
+        rollout::UPGRADE_TARGET,
         upgrade::{Database, State},
     },
     operation::{
@@ -29,15 +27,15 @@ use crate::{
             machine::{Machine, MachineOptions, other_libc},
         },
     },
-    rpc::convert::all,
+    rpc::{agent::Candidate, convert::all, pb},
     store::{readers::Readers, upgrade::PASSIVE_AGENTS},
 };
 
 /// The server whose databases are examined for an upgrade.
 pub(super) enum SurveySource {
     Node(Node),
-    /// The Postgres of this machine, at this socket.
-    Local(PathBuf),
+    /// The Postgres of this machine.
+    Local,
 }
 
 /// What the examination of a server for an upgrade has found: databases, obstacles, extensions and collations.
@@ -46,8 +44,21 @@ pub(super) struct Surveyed {
     /// The databases that must be replicated.
     pub databases: Vec<Database>,
     pub findings: Vec<Finding>,
+    /// For whoever configures the new cluster by hand.
+    archive: Vec<Finding>,
     extensions: BTreeSet<String>,
     collations: BTreeSet<String>,
+}
+
+/// What the checks have found out about the old cluster and this machine.
+pub(super) struct Examined {
+    pub asked: SurveySource,
+    /// A session on that server.
+    pub sql: Sql,
+    pub machine: Machine,
+    /// Those that must be replicated.
+    pub databases: Vec<Database>,
+    pub extensions: BTreeSet<String>,
 }
 
 /// Runs `pgcm upgrade check`: reports everything that prevents an upgrade. Changes nothing.
@@ -59,7 +70,8 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
             return Err(upgrader.refuse("an upgrade has begun", remedy));
         }
         let view = upgrader.published(stored.active.as_ref())?;
-        let (sql, machine, databases) = upgrader.check(view, machine_options, true).await?;
+        let Examined { sql, machine, databases, .. } =
+            upgrader.check(view, machine_options, true).await?;
         let names = Vec::from_iter(databases.iter().map(|it| &*it.name)).join(", ");
         let words = format!(
             "nothing prevents an upgrade from Postgres {} to {} in {}, of the databases: {names}",
@@ -70,7 +82,7 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
         Ok(upgrader.outcome(
             Exit::Done,
             words,
-            "run on this machine, with the same flags: pgcm upgrade prepare",
+            "run `pgcm upgrade start`, or on this machine and with the same flags: pgcm upgrade prepare",
         ))
     };
     upgrader.ended(Box::pin(work).await)
@@ -87,40 +99,46 @@ impl Upgrader {
         })
     }
 
-    /// Checks if an upgrade may begin. Returns a session on the primary, this machine, and the databases to replicate.
-    /// Only one that an earlier pgcm has begun lacks the safeguards.
+    /// Checks if an upgrade may begin. Only one that an earlier pgcm has begun lacks the safeguards.
     pub(super) async fn check(
         &self,
         view: &ClusterView,
         machine_options: &MachineOptions,
         has_safeguards: bool,
-    ) -> Result<(Sql, Machine, Vec<Database>), StepError> {
-        let (asked, sql, machine, databases) = self
-            .until_signal(Box::pin(self.examine(view, machine_options, has_safeguards)))
+    ) -> Result<Examined, StepError> {
+        let examined = self
+            .until_signal(Box::pin(self.examine(view, machine_options, has_safeguards, true)))
             .await?;
         // After a signal it still stops its servers.
-        self.rehearse(&machine, &asked, &sql).await?;
-        self.passed().map(|()| (sql, machine, databases))
+        self.rehearse(&examined).await?;
+        self.passed().map(|()| examined)
     }
 
-    /// Runs the checks that only read.
-    async fn examine(
+    /// Runs the checks that only read. Unless the cluster `is_admitted`, it may lack the role and the settings.
+    pub(super) async fn examine(
         &self,
         view: &ClusterView,
         machine_options: &MachineOptions,
         has_safeguards: bool,
-    ) -> Result<(SurveySource, Sql, Machine, Vec<Database>), StepError> {
+        is_admitted: bool,
+    ) -> Result<Examined, StepError> {
         let (logins, manager) = self.ask_agents().await?;
         if has_safeguards {
             self.check_formats().await?;
         }
-        let (asked, sql) = self.log_in(view).await?;
-        let Surveyed { databases, findings, extensions, collations } =
+        let (asked, sql) =
+            if is_admitted { self.log_in(view).await? } else { self.log_in_here(view).await? };
+        let Surveyed { databases, findings, archive, extensions, collations } =
             self.survey(&asked, &sql, &logins, has_safeguards).await?;
         self.add(findings);
+        self.add(archive.into_iter().filter(|_| machine_options.archive.is_none()));
         let slot_limit = manager.advice(Advice::SlotLimit);
         let mut capacity = survey::capacity(&sql).await?;
         capacity.counts_any_standby &= has_safeguards;
+        if !is_admitted {
+            capacity =
+                Capacity { is_logical: true, limits_slots: true, limits: Vec::new(), ..capacity };
+        }
         self.add(of_capacity(&capacity, databases.len(), &slot_limit));
         self.add(other_libc(&collations).await);
         let machine =
@@ -129,7 +147,7 @@ impl Upgrader {
         self.add(machine.room(sql.value(size).await?));
         self.add(machine.unwritable_parent().await);
         self.add(machine.lacks(&extensions).await);
-        Ok((asked, sql, machine, databases))
+        Ok(Examined { asked, sql, machine, databases, extensions })
     }
 
     /// Refuses if an agent of either cluster is too old for the safeguards. It would leave a cluster read-only.
@@ -140,6 +158,35 @@ impl Upgrader {
                 self.add([Check::AgentFormat
                     .refuse(format!("not all agents can follow this upgrade: {older}"), "")]);
             }
+        }
+        Ok(())
+    }
+
+    /// Adds a refusal for each database of a PgBouncer that no switch could move.
+    pub(super) async fn check_pools(&self) -> Result<(), StepError> {
+        let found = discover(
+            &self.store,
+            Operation::UPGRADE_SWITCH,
+            &self.options.endpoints,
+            &self.peers(),
+        )
+        .await?;
+        let proxies = found
+            .candidates
+            .iter()
+            .filter(|it| it.registration.as_ref().is_some_and(|it| it.kind == AgentKind::Proxy));
+        for Candidate { peer, .. } in proxies {
+            let request =
+                pb::CheckRequest { target: UPGRADE_TARGET.to_owned(), ..Default::default() };
+            // The health check has named a proxy that does not answer.
+            let Ok(answer) = peer.check(request, self.options.health_check_timeout).await else {
+                continue;
+            };
+            let by = |finding| ReportedFinding {
+                by: peer.name().to_owned(),
+                ..ReportedFinding::from(finding)
+            };
+            self.add(all::<_, Finding>(answer.findings).into_iter().map(by));
         }
         Ok(())
     }
@@ -183,23 +230,30 @@ impl Upgrader {
             }
             Err(finding) => self.refusal(finding),
         };
+        self.log_in_here(view).await.map_err(|_| {
+            self.add([Finding::unchecked("everything else, which needs the login")]);
+            refusal
+        })
+    }
+
+    /// A session on this machine's Postgres, which must belong to the cluster of `view`.
+    async fn log_in_here(&self, view: &ClusterView) -> Result<(SurveySource, Sql), StepError> {
         let local = &self.login.local;
-        let asked = SurveySource::Local(local.socket_dir.join(format!(".s.PGSQL.{}", local.port)));
-        if Identity::of(USER).is_ok_and(|user| user.take_on().is_ok())
-            && let Ok(sql) = self.open(&asked, &local.database).await
-            && sql.system_identifier().await.is_ok_and(|it| it == view.system_identifier)
-        {
-            return Ok((asked, sql));
+        Self::become_postgres()?;
+        let sql = self.login.own(&local.socket_dir, local.port).await?;
+        if sql.system_identifier().await? != view.system_identifier {
+            return Err(StepError::failed(
+                "the Postgres of this machine belongs to another cluster",
+            ));
         }
-        self.add([Finding::unchecked("everything else, which needs the login")]);
-        Err(refusal)
+        Ok((SurveySource::Local, sql))
     }
 
     /// A session on `node`, or why the role cannot do its work there.
     pub(super) async fn admitted(&self, node: &Node) -> Result<Sql, Finding> {
         let file = self.login.file.display();
         let remedy = format!(
-            "run `createuser --superuser --pwprompt {NAME}` once on the primary; write or copy the password to {file}, with \
+            "`pgcm upgrade start` sets that role up itself; for `prepare`, run `createuser --superuser --pwprompt {NAME}` once on the primary; write or copy the password to {file}, with \
              mode 0600; at the top of pg_hba.conf on each node, admit that role from all nodes to the databases `all` and \
              `replication`, and reject it from all other addresses"
         );
@@ -214,8 +268,10 @@ impl Upgrader {
     async fn open(&self, asked: &SurveySource, database: &str) -> Answer<Sql> {
         match asked {
             SurveySource::Node(node) => self.login.open(node, database, COMMAND).await,
-            SurveySource::Local(socket) => {
-                self.login.local(socket, &self.login.local.user, database).await
+            SurveySource::Local => {
+                let local = &self.login.local;
+                let socket = local.socket_dir.join(format!(".s.PGSQL.{}", local.port));
+                self.login.local(&socket, &local.user, database).await
             }
         }
     }
@@ -229,10 +285,11 @@ impl Upgrader {
         logins: &[Login],
         sets_identities: bool,
     ) -> Answer<Surveyed> {
-        let found = survey::of_server(server).await?;
+        let mut found = survey::of_server(server).await?;
+        let archive = of_objects(None, &found.remove_entry(&Kind::Archive).into_iter().collect());
         let findings = [of_objects(None, &found), of_superusers(&found, logins)].concat();
         let collations = schema::collations_of_databases(server).await?;
-        let mut all = Surveyed { findings, collations, ..Surveyed::default() };
+        let mut all = Surveyed { findings, archive, collations, ..Surveyed::default() };
         for (name, connection_limit) in server.databases().await? {
             let mut sql = self.open(asked, &name).await?;
             sql.allow(CATALOGUE).await?;

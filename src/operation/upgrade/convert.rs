@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use pgcm_postgres::upgrade::{
     Sql, definitions, fence, link, schema, server_files,
-    settings::{Settings, all as all_settings, copy_of_all_roles},
+    settings::{Settings, all as all_settings, copy_of_all_roles, line},
 };
 use pgcm_system::error::chain;
 
 use crate::{
+    manager::upgrade::archive,
     model::{
         Check, ClusterView,
         upgrade::{Cluster, Upgrade},
@@ -19,7 +20,7 @@ use crate::{
         upgrade::{
             Upgrader,
             hba::{Files, Missing},
-            machine::Machine,
+            machine::{Machine, accepts},
             pg_upgrade_log,
             scratch::{LIMIT, Scratch, TEMPORARY, at, remove, text, write},
             settings,
@@ -78,9 +79,7 @@ impl<'a> Conversion<'a> {
     pub(super) fn needed_settings(&self) -> String {
         NEEDED
             .iter()
-            .filter_map(|name| {
-                Some(settings::line(name, self.settings.get(*name)?.written.as_ref()?))
-            })
+            .filter_map(|name| Some(line(name, self.settings.get(*name)?.written.as_ref()?)))
             .collect()
     }
 
@@ -236,10 +235,7 @@ impl<'a> Conversion<'a> {
         ];
         for (name, setting) in &self.settings {
             let value = setting.written.as_deref().unwrap_or_default();
-            let is_known = ["-D", "new", "-C", "port", "-c", &format!("{name}={value}")];
-            // Every local user sees a command line. These take any text, and may have secrets.
-            let is_free = name.contains('.') || name.ends_with("_command");
-            if !is_free && self.scratch.run("new", "postgres", &is_known).await.is_err() {
+            if !accepts(&self.machine.new_bindir, &line(name, value)).await {
                 let words = format!(
                     "Postgres {} does not accept the old value of {name}, which is left out",
                     self.machine.version
@@ -247,11 +243,20 @@ impl<'a> Conversion<'a> {
                 self.upgrader.add([Check::UpgradeSettings.warn(words, "see its release notes")]);
                 continue;
             }
-            lines[usize::from(setting.is_altered)] += &settings::line(name, value);
+            lines[usize::from(setting.is_altered)] += &line(name, value);
         }
         write(&self.scratch.path("new/postgresql.conf"), &lines[0])?;
         write(&self.scratch.path("new/postgresql.auto.conf"), &lines[1])?;
-        self.upgrader.add(settings::bound_to_one_machine(&self.settings));
+        if let Some(wanted) = &self.machine.archive {
+            write(
+                &self.scratch.path("new").join(archive::FILE),
+                &serde_json::json!(wanted).to_string(),
+            )?;
+        }
+        // `start` gives each node its own files, but all get what `ALTER SYSTEM` has set.
+        let is_shared = self.machine.archive.is_none()
+            || self.settings.get("listen_addresses").is_some_and(|it| it.is_altered);
+        self.upgrader.add(settings::bound_to_one_machine(&self.settings).filter(|_| is_shared));
         for (file, setting) in [("pg_hba.conf", "hba_file"), ("pg_ident.conf", "ident_file")] {
             write(&self.scratch.path("new").join(file), &self.rules(setting).await?)?;
         }

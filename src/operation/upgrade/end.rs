@@ -28,7 +28,7 @@ pub async fn run(upgrader: &Upgrader, kept: Side) -> UpgradeResult {
 
 impl Upgrader {
     /// Marks the upgrade as finished or aborted, if clients are on the side `kept`.
-    async fn end(&self, kept: Side) -> Result<Upgrade, StepError> {
+    pub(super) async fn end(&self, kept: Side) -> Result<Upgrade, StepError> {
         let refuse = |words: &str, remedy: &str| Err(self.refuse(words, remedy));
         let stored = self.store.upgrade().await?;
         let Some(upgrade) = stored.upgrade.clone() else {
@@ -64,33 +64,41 @@ impl Upgrader {
         }
     }
 
+    /// Waits until one `side` has removed what the `upgrade` had added.
+    pub(super) async fn await_clean(&self, upgrade: &Upgrade, side: Side) -> Result<(), StepError> {
+        let missing = |stored: &Stored| {
+            let why = match stored.report(side) {
+                Some(report) if report.is_clean => return None,
+                // It has never run, and has only its directory.
+                None if side != upgrade.active && stored.passive.is_none() => return None,
+                report => report.and_then(|it| it.problem).unwrap_or_else(|| silent(side)),
+            };
+            Some(format!("the {side} cluster still has slots and the guard: {why}"))
+        };
+        self.until((POLL_INTERVAL, self.options.verify_timeout), missing).await.map(drop)
+    }
+
     /// Waits until both clusters have removed what the upgrade had added, and reports what is left.
     async fn await_cleanup(&self, upgrade: &Upgrade) -> UpgradeResult {
         let (active, passive) = (upgrade.active, upgrade.active.other());
         let mut leftovers = Vec::new();
         for side in [active, passive] {
-            let missing = |stored: &Stored| match stored.report(side) {
-                Some(report) if report.is_clean => None,
-                // It has never run, and has only its directory.
-                None if side == passive && stored.passive.is_none() => None,
-                report => Some(report.and_then(|it| it.problem).unwrap_or_else(|| silent(side))),
-            };
-            if let Err(error) =
-                self.until((POLL_INTERVAL, self.options.verify_timeout), missing).await
-            {
-                let what =
-                    format!("the {side} cluster still has slots and the guard: {}", error.reason);
-                leftovers.push(Leftover::new(what, "its supervise removes them as soon as it can"));
+            if let Err(error) = self.await_clean(upgrade, side).await {
+                leftovers.push(Leftover::new(
+                    error.reason,
+                    "its supervise removes them as soon as it can",
+                ));
             }
         }
         let exit = if leftovers.is_empty() { Exit::Done } else { Exit::ManualAction };
         let words = format!("the upgrade is {}; clients use the {active} cluster", upgrade.state);
         let hint = match active {
             Side::New => {
-                "stop the old cluster; step 4 of docs/guides/upgrade.md has the commands".to_owned()
+                "stop the old cluster; step 4 of docs/guides/upgrade-by-hand.md has the commands"
+                    .to_owned()
             }
             Side::Old => format!(
-                "stop and delete the new cluster, which began in {}; step 5 of docs/guides/upgrade.md has the commands",
+                "stop and delete the new cluster, which began in {}; step 5 of docs/guides/upgrade-by-hand.md has the commands",
                 upgrade.directory
             ),
         };

@@ -20,7 +20,11 @@ use pgcm_system::files::{self, FileError};
 use tokio_postgres::{Config, config::SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::{config, model::ClusterView, tls::pin};
+use crate::{
+    config,
+    model::{ClusterView, rollout::Password},
+    tls::{pin, random_digits},
+};
 
 /// The `application_name` of sessions that set no sequences.
 pub(super) const COMMAND: &str = "pgcm upgrade";
@@ -53,6 +57,16 @@ impl Login {
             local: config.postgres.clone(),
             limit: config.failover.health_check_timeout.get() * 2,
             versions: Mutex::default(),
+        }
+    }
+
+    /// The same with a new password, unless the file has one that `start` could have made.
+    pub fn or_new_password(self) -> Self {
+        let is_plain =
+            self.password.as_ref().is_ok_and(|it| Password::try_from(it.clone()).is_ok());
+        match random_digits().filter(|_| !is_plain) {
+            Some(digits) => Self { password: Ok(digits), ..self },
+            None => self,
         }
     }
 
@@ -95,6 +109,16 @@ impl Login {
         let login = session::Login { server, user, database, version, application: COMMAND, limit };
         Sql::new(session::open(login).await, format!("database {database} on this machine"), limit)
             .await
+    }
+
+    /// A session of supervise's role on the Postgres of this machine that has its socket for `port` in `directory`.
+    pub(crate) async fn own(&self, directory: &Path, port: u16) -> Answer<Sql> {
+        self.local(
+            &directory.join(format!(".s.PGSQL.{port}")),
+            &self.local.user,
+            &self.local.database,
+        )
+        .await
     }
 
     /// How a subscription finds `database` on whichever node of `view` is the primary.

@@ -11,13 +11,13 @@ use std::{
 use pgcm_postgres::installation::major_version;
 use pgcm_system::{
     command::{Call, Processes, Run},
-    disk,
+    disk, files,
     user::Identity,
 };
 
 use crate::{
     checks::upgrade::{listed, of_collations},
-    manager::setup::USER,
+    manager::{setup::USER, upgrade::Settings},
     model::{Check, Finding},
 };
 
@@ -28,6 +28,8 @@ pub struct MachineOptions {
     pub old_bindir: Option<PathBuf>,
     pub new_bindir: Option<PathBuf>,
     pub data: Option<PathBuf>,
+    /// Set by `start`, which also configures the new cluster: the settings for its archive.
+    pub archive: Option<Settings>,
 }
 
 /// Where this machine has both versions of Postgres, and the place for the new cluster.
@@ -39,17 +41,66 @@ pub(super) struct Machine {
     pub version: u32,
     /// The data directory of the new cluster.
     pub data: PathBuf,
+    pub archive: Option<Settings>,
 }
 
 /// The directory in which packages have put the programs of this `version`.
-fn installed(version: u32) -> Option<PathBuf> {
+pub(crate) fn installed(version: u32) -> Option<PathBuf> {
     let places =
         [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
     places.into_iter().map(PathBuf::from).find(|it| it.join("postgres").exists())
 }
 
+/// The newest version above `old` that packages have installed.
+pub(crate) fn newer(old: u32) -> Option<u32> {
+    (old + 1..old + 20).rev().find(|it| installed(*it).is_some())
+}
+
+/// Where the copy for this `data` directory is converted. It is on the same file system.
+pub(crate) fn work_directory(data: &Path) -> PathBuf {
+    files::beside(data, ".pgcm-upgrade")
+}
+
+/// The extensions of the Postgres whose programs are in `bindir`. `None` without `pg_config`.
+pub(crate) async fn extensions(bindir: &Path) -> Option<BTreeSet<String>> {
+    let shared = said(&bindir.join("pg_config"), "--sharedir").await?;
+    let files = fs::read_dir(format!("{shared}/extension")).into_iter().flatten().flatten();
+    Some(
+        files
+            .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".control")?.to_owned()))
+            .collect(),
+    )
+}
+
+/// Whether the Postgres in `bindir` accepts this `line` of `postgresql.conf`. Call it with the rights of its user.
+pub(crate) async fn accepts(bindir: &Path, line: &str) -> bool {
+    let tried = async {
+        // Every local user would see a secret in a command line.
+        let directory = files::private_dir().ok()?;
+        fs::write(directory.path().join("postgresql.conf"), line).ok()?;
+        let (program, args) =
+            (bindir.join("postgres"), ["-C", "port", "-D", directory.path().to_str()?]);
+        Identity::of(USER).ok()?.run(program.to_str()?, &args, Duration::from_secs(30)).await.ok()
+    };
+    tried.await.is_none_or(|it| it.success())
+}
+
+/// A refusal if the Postgres `version` lacks one of the `needed` extensions in a `place`, where it has those `present`.
+pub(super) fn lacking(
+    needed: &BTreeSet<String>,
+    present: &BTreeSet<String>,
+    version: u32,
+    place: &str,
+) -> Option<Finding> {
+    let missing = Vec::from_iter(needed.difference(present));
+    let words = format!("Postgres {version} lacks these extensions {place}: {}", listed(&missing));
+    (!missing.is_empty()).then(|| {
+        Check::UpgradeMachine.refuse(words, "install them on all nodes of the new cluster")
+    })
+}
+
 /// The data directory that goes with the packages whose programs are in `bindir`.
-fn usual_data(bindir: &Path, version: u32) -> PathBuf {
+pub(crate) fn usual_data(bindir: &Path, version: u32) -> PathBuf {
     match bindir.starts_with(format!("/usr/pgsql-{version}")) {
         true => format!("/var/lib/pgsql/{version}/data").into(),
         false => format!("/var/lib/postgresql/{version}/main").into(),
@@ -80,7 +131,7 @@ impl Machine {
             Check::UpgradeMachine
                 .refuse(format!("the server of {what} was not found on this machine"), remedy)
         };
-        let newest = || (old + 1..old + 20).rev().find_map(installed);
+        let newest = || newer(old).and_then(installed);
         let new = machine_options
             .new_bindir
             .clone()
@@ -99,12 +150,12 @@ impl Machine {
             .ok_or_else(|| lacks(format!("Postgres {old}"), "--old-bindir"))?;
         let data = machine_options.data.clone().unwrap_or_else(|| usual_data(&new_bindir, version));
         let data = std::path::absolute(&data).unwrap_or(data).components().collect();
-        Ok(Self { old_bindir, new_bindir, version, data })
+        Ok(Self { old_bindir, new_bindir, version, data, archive: machine_options.archive.clone() })
     }
 
     /// Where the copy is converted. It is on the file system of the data directory.
     pub(super) fn work(&self) -> PathBuf {
-        format!("{}.pgcm-upgrade", self.data.display()).into()
+        work_directory(&self.data)
     }
 
     /// The nearest directory above the new data directory that exists.
@@ -156,21 +207,14 @@ impl Machine {
         refuse(words, "make room, or name another place with --data")
     }
 
-    /// A finding if the new version lacks one of the `extensions`, or if that cannot be checked.
-    pub(super) async fn lacks(&self, extensions: &BTreeSet<String>) -> Option<Finding> {
-        let Some(shared) = said(&self.new_bindir.join("pg_config"), "--sharedir").await else {
-            return Some(Finding::unchecked(
+    /// A finding if the new version lacks one of the `needed` extensions, or if that cannot be checked.
+    pub(super) async fn lacks(&self, needed: &BTreeSet<String>) -> Option<Finding> {
+        match extensions(&self.new_bindir).await {
+            Some(present) => lacking(needed, &present, self.version, "here"),
+            None => Some(Finding::unchecked(
                 "whether the new version has all extensions: pg_config is missing",
-            ));
-        };
-        let is_missing =
-            |name: &&String| !Path::new(&format!("{shared}/extension/{name}.control")).exists();
-        let missing = Vec::from_iter(extensions.iter().filter(is_missing));
-        let words =
-            format!("Postgres {} lacks these extensions here: {}", self.version, listed(&missing));
-        (!missing.is_empty()).then(|| {
-            Check::UpgradeMachine.refuse(words, "install them on all nodes of the new cluster")
-        })
+            )),
+        }
     }
 }
 

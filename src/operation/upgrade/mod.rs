@@ -16,6 +16,7 @@ pub mod prepare;
 mod publish;
 mod rehearsal;
 pub mod repair;
+pub mod rollout;
 mod scratch;
 mod settings;
 pub mod switch;
@@ -24,12 +25,13 @@ pub mod verify;
 use std::{ops::Deref, time::Duration};
 
 use pgcm_postgres::upgrade::{SWITCH, Sql, SqlError};
-use pgcm_system::{error::chain, poll::Poller};
+use pgcm_system::{error::chain, poll::Poller, user::Identity};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
+    manager::setup::USER,
     model::{Attempt, Check, ClusterView, Operation, Quality, ReportedFinding, upgrade::Upgrade},
     operation::{
         context::Context,
@@ -78,6 +80,9 @@ pub struct UpgradeResult {
     /// Attempts before the last one. They may have held clients too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<Earlier>,
+    /// What `start`, `finish` or `abort` has shown before it began.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub plan: Vec<String>,
 }
 
 impl From<SqlError> for StepError {
@@ -110,6 +115,7 @@ impl Upgrader {
             clients_held_ms: None,
             steps: Vec::new(),
             earlier: Vec::new(),
+            plan: Vec::new(),
         }
     }
 
@@ -166,6 +172,15 @@ impl Upgrader {
             return Err(StepError::failed("clients have changed sides meanwhile"));
         }
         Ok(sql)
+    }
+
+    /// From now on this process has only the rights of the user of Postgres, whom it returns.
+    fn become_postgres() -> Result<Identity, StepError> {
+        let user = Identity::of(USER).map_err(StepError::failed_with)?;
+        user.take_on().map_err(|error| {
+            StepError::failed(format!("run this as root or as {USER}: {error}"))
+        })?;
+        Ok(user)
     }
 
     /// Runs `work`, and fails if a signal comes first.

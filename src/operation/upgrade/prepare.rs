@@ -11,12 +11,14 @@ use crate::{
     exit::Exit,
     model::{
         Check, ClusterView,
+        rollout::ROLLOUT,
         upgrade::{Cluster, Database, Side, State, UPGRADE_LOCK, Upgrade},
     },
     operation::{
         driver::pipeline::StepError,
         upgrade::{
             UpgradeResult, Upgrader,
+            check::Examined,
             convert::Conversion,
             login::COMMAND,
             machine::{Machine, MachineOptions},
@@ -38,6 +40,12 @@ pub async fn run(
 ) -> UpgradeResult {
     let work = async {
         let stored = upgrader.store.upgrade().await?;
+        if stored.open_rollout().is_some() {
+            return Err(upgrader.refuse(
+                "`pgcm upgrade start` has begun an upgrade",
+                "run that again, or: pgcm upgrade status",
+            ));
+        }
         let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
         upgrader.add(running.filter(|it| it.broken.is_some()).and_then(|it| of_state(Some(it))));
         upgrader.passed()?;
@@ -45,7 +53,7 @@ pub async fn run(
             Some(upgrade) if upgrade.new.is_some() => {
                 upgrader.until_signal(upgrader.connect(upgrade, limit)).await
             }
-            _ => upgrader.make(&stored, machine_options, host).await,
+            _ => upgrader.check_and_make(&stored, machine_options, host).await,
         }
     };
     let ended = upgrader.holding(UPGRADE_LOCK, Box::pin(work)).await;
@@ -61,18 +69,40 @@ pub async fn run(
 }
 
 impl Upgrader {
-    /// The first run: begins the upgrade, copies the old primary, and converts the copy.
-    async fn make(
+    /// The first run.
+    async fn check_and_make(
         &self,
         stored: &Stored,
         machine_options: &MachineOptions,
         host: &str,
     ) -> Result<UpgradeResult, StepError> {
-        let view = self.published(stored.active.as_ref())?;
         let has_safeguards =
             stored.upgrade.as_ref().is_none_or(|it| it.has_ended() || it.has_safeguards);
-        let (source, machine, databases) =
-            self.check(view, machine_options, has_safeguards).await?;
+        let examined = self
+            .check(self.published(stored.active.as_ref())?, machine_options, has_safeguards)
+            .await?;
+        let Machine { data, version, .. } = &examined.machine;
+        let words = format!(
+            "{} has the new cluster of Postgres {version}, which does not run yet",
+            data.display()
+        );
+        // Otherwise `finish` and `abort` would take this upgrade for the one that `start` once began.
+        if stored.rollout.is_some() {
+            self.store.remove(ROLLOUT).await?;
+        }
+        self.make(stored, examined, host).await?;
+        Ok(self.outcome(Exit::Done, words, START_NEW))
+    }
+
+    /// Begins the upgrade, copies the old primary, and converts the copy.
+    pub(super) async fn make(
+        &self,
+        stored: &Stored,
+        examined: Examined,
+        host: &str,
+    ) -> Result<(), StepError> {
+        let view = self.published(stored.active.as_ref())?;
+        let Examined { sql: source, machine, databases, .. } = examined;
         let old =
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
         let directory = format!("{} on {host}", machine.data.display());
@@ -95,13 +125,7 @@ impl Upgrader {
         };
         let made = self.until_signal(Box::pin(work)).await;
         conversion.scratch.stop_all().await;
-        made?;
-        let Machine { data, version, .. } = &machine;
-        let words = format!(
-            "{} has the new cluster of Postgres {version}, which does not run yet",
-            data.display()
-        );
-        Ok(self.outcome(Exit::Done, words, START_NEW))
+        made.map(drop)
     }
 
     /// Whether somebody has changed an object since the copy began, perhaps one that `pg_upgrade` could not convert.
@@ -174,7 +198,7 @@ impl Upgrader {
     }
 
     /// Gives each cluster a subscription to all nodes of the other one, and waits until the passive one has caught up.
-    async fn connect(
+    pub(super) async fn connect(
         &self,
         upgrade: &Upgrade,
         limit: Duration,
@@ -197,9 +221,10 @@ impl Upgrader {
             missing
         };
         let stored = self.until((POLL_INTERVAL, limit), missing).await;
-        let stored = stored.inspect_err(|_| {
-            self.add([Check::UpgradeState.warn("the new cluster is not ready", START_NEW)])
-        })?;
+        if stored.is_err() && self.store.upgrade().await?.open_rollout().is_none() {
+            self.add([Check::UpgradeState.warn("the new cluster is not ready", START_NEW)]);
+        }
+        let stored = stored?;
         let (active, passive) =
             (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
         for node in [vec![self.login.primary(passive)], self.login.standbys(passive)].concat() {
@@ -218,7 +243,7 @@ impl Upgrader {
             link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
         }
         if let Some(stuck) = self.await_replication(upgrade, limit, |_| true).await? {
-            let remedy = format!("{}; then run again: pgcm upgrade prepare", repair(&stuck));
+            let remedy = format!("{}; then run this command again", repair(&stuck));
             return Err(self.refusal(Check::UpgradeReplication.refuse(stuck.to_string(), remedy)));
         }
         let trusts_functions = upgrade.trusts_functions || self.overrides(&Check::UpgradeFunctions);

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use pgcm_postgres::upgrade::{NAME, Sql};
+use pgcm_postgres::upgrade::NAME;
 use pgcm_system::files;
 
 use crate::{
@@ -11,9 +11,8 @@ use crate::{
         driver::pipeline::StepError,
         upgrade::{
             Upgrader,
-            check::SurveySource,
+            check::{Examined, SurveySource},
             convert::Conversion,
-            machine::Machine,
             scratch::{remove, text, write},
         },
     },
@@ -31,13 +30,11 @@ const PREVENTED_BY: [Check; 4] = [
 ];
 
 impl Upgrader {
-    /// Adds a finding if the schema of the server that is `asked` cannot be converted. `source` is a session there. It works
+    /// Adds a finding if the schema of the server that was examined cannot be converted. It works
     /// next to the new data directory, and leaves nothing.
     pub(super) async fn rehearse(
         &self,
-        machine: &Machine,
-        asked: &SurveySource,
-        source: &Sql,
+        Examined { machine, asked, sql: source, .. }: &Examined,
     ) -> Result<(), StepError> {
         let is_prevented = self
             .findings
@@ -84,7 +81,7 @@ impl Conversion<'_> {
         scratch.clear()?;
         let (host, port, user) = match asked {
             SurveySource::Node(node) => (node.at.ip().to_string(), node.at.port(), NAME),
-            SurveySource::Local(_) => (text(&local.socket_dir), local.port, local.user.as_str()),
+            SurveySource::Local => (text(&local.socket_dir), local.port, local.user.as_str()),
         };
         let from = ["-w", "-h", &host, "-p", &port.to_string(), "-U", user, "-l", &local.database];
         // As in pg_upgrade's own dump, each extension keeps its version and its objects.

@@ -13,12 +13,9 @@ use pgcm_system::{
     user::Identity,
 };
 
-use crate::{
-    manager::setup::USER,
-    operation::{
-        driver::pipeline::StepError,
-        upgrade::{login::Login, machine::Machine},
-    },
+use crate::operation::{
+    driver::pipeline::StepError,
+    upgrade::{Upgrader, login::Login, machine::Machine},
 };
 
 /// Time limit for each program and statement. The operator watches it, and can stop it.
@@ -67,10 +64,7 @@ impl<'a> Scratch<'a> {
         work: PathBuf,
         source: &Sql,
     ) -> Result<Self, StepError> {
-        let user = Identity::of(USER).map_err(StepError::failed_with)?;
-        user.take_on().map_err(|error| {
-            StepError::failed(format!("run this as root or as {USER}: {error}"))
-        })?;
+        let user = Upgrader::become_postgres()?;
         Ok(Self {
             superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
             sockets: at(&std::env::temp_dir(), files::private_dir())?,

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use pgcm_postgres::upgrade::settings::{Setting, Settings};
 
-use crate::model::{Check, Finding};
+use crate::{
+    manager::upgrade::archive::inert,
+    model::{Check, Finding},
+};
 
 /// The settings, or their prefixes, that the new cluster does not inherit, because they belong to one server or its
 /// cluster manager. WAL of two clusters must not meet in one archive.
@@ -36,7 +39,9 @@ pub(super) fn carried(mut all: Settings, (from, to): (u32, u32)) -> Settings {
     all.retain(|name, it| it.written.is_some() && is_carried(name));
     // Each database needs an origin. Postgres 18 has split their limit from that of slots.
     if let Some(slots) = all.get("max_replication_slots").filter(|_| from < 18 && to >= 18) {
-        all.insert("max_active_replication_origins".to_owned(), slots.clone());
+        // The operator's own files, which may replace pgcm's, do not have it.
+        let origins = Setting { is_altered: true, ..slots.clone() };
+        all.insert("max_active_replication_origins".to_owned(), origins);
     }
     all
 }
@@ -93,9 +98,10 @@ pub(super) fn differences(source: &Settings, target: &Settings) -> Vec<Finding> 
 }
 
 /// The command or the library with which a server archives its WAL. A command such as `true` archives nothing.
-fn archiver(settings: &Settings) -> Option<&str> {
+pub(super) fn archiver(settings: &Settings) -> Option<&str> {
     let value = |name: &str| settings.get(name).map_or("", |it| it.value.as_str());
-    let command = Some(value("archive_command")).filter(|it| it.contains("%p"));
+    let command =
+        Some(value("archive_command")).filter(|it| inert("archive_command", it).is_some());
     let library = Some(value("archive_library")).filter(|it| !it.is_empty());
     library.or(command).filter(|_| value("archive_mode") != "off")
 }
@@ -107,11 +113,6 @@ pub(super) fn without_archive(source: &Settings, target: &Settings) -> Option<Fi
         "set archive_mode and archive_command there, with an archive of its own, and take a backup";
     (archiver(source).is_some() && archiver(target).is_none())
         .then(|| Check::UpgradeArchive.refuse(words, remedy))
-}
-
-/// One line of `postgresql.conf`.
-pub(super) fn line(name: &str, value: &str) -> String {
-    format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
 }
 
 #[cfg(test)]
@@ -167,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_command_that_takes_the_file_is_an_archive() {
+    fn only_a_command_that_does_something_is_an_archive() {
         let with = |mode, command| {
             Settings::from_iter(
                 [set("archive_mode", mode), set("archive_command", command)].into_iter().flatten(),
             )
         };
         let [real, off, idle] =
-            [with("on", "wal-g wal-push %p"), with("off", "cp %p /a"), with("on", "/bin/true")];
+            [with("on", "push pg_wal/%f"), with("off", "cp %p /a"), with("on", "/bin/true")];
         let refuses = [(&real, &real), (&real, &off), (&real, &idle), (&idle, &off)]
             .map(|(source, target)| without_archive(source, target).is_some());
         assert_eq!(refuses, [false, true, true, false]);
@@ -201,6 +202,9 @@ mod tests {
     fn the_new_cluster_neither_archives_nor_follows_like_the_old_one() {
         let names = ["archive_command", "primary_conninfo", "port", "portal.size", "wal_level"];
         assert_eq!(names.map(is_carried), [false, false, false, true, true]);
-        assert_eq!(line("a", "it's \\ so"), "a = 'it''s \\\\ so'\n");
+        assert_eq!(
+            pgcm_postgres::upgrade::settings::line("a", "it's \\ so"),
+            "a = 'it''s \\\\ so'\n"
+        );
     }
 }

@@ -124,7 +124,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
             .find(|change| change.rewind.is_none() && change.kind != Kind::Pause),
         failed_actions,
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
-            .filter(|it| it.side(it.active).is_guarded),
+            .filter(|it| it.side(it.active).is_guarded || it.stage.is_some()),
         problems: Vec::new(),
     };
     let mut found =

@@ -57,3 +57,13 @@ pub async fn copy_of_all_roles(source: &Sql, target: &Sql) -> Answer<()> {
 pub async fn login_rules(sql: &Sql) -> Answer<Vec<String>> {
     sql.column("SELECT concat_ws(' ', type, database, user_name, address, netmask, auth_method) FROM pg_hba_file_rules").await
 }
+
+/// One line of `postgresql.conf`.
+pub fn line(name: &str, value: &str) -> String {
+    format!("{name} = {}\n", quoted(value))
+}
+
+/// A `value` as `postgresql.conf` needs it.
+pub fn quoted(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
+}

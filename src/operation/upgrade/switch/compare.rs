@@ -14,7 +14,7 @@ use crate::{
         upgrade::{
             CATALOGUE, Upgrader,
             login::COMMAND,
-            settings::{differences, without_archive},
+            settings::{archiver, differences, without_archive},
             switch::Pair,
         },
     },
@@ -93,7 +93,12 @@ impl Upgrader {
         // Nobody must wait for an archive to leave a new version that misbehaves.
         let archive =
             without_archive(&ours, &theirs).map(|it| it.matters_if(upgrade.active == Side::Old));
-        let found = differences(&ours, &theirs).into_iter().chain(archive);
+        let fails = "SELECT FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity')";
+        let failing = (archiver(&theirs).is_some() && target.finds(fails).await?).then(|| {
+            let remedy = "see the log of its primary; create the directory or the stanza, and wait for a minute";
+            Check::UpgradeArchive.refuse_if(upgrade.active == Side::Old, "the archive_command of the passive cluster fails", remedy)
+        });
+        let found = differences(&ours, &theirs).into_iter().chain(archive).chain(failing);
         self.add(found.map(|it| it.matters_if(upgrade.has_safeguards)));
         let (ours, theirs) =
             tokio::try_join!(settings::login_rules(source), settings::login_rules(target))?;

@@ -1,0 +1,444 @@
+//! The second cluster of a major upgrade under Pacemaker.
+//!
+//! It is a copy of the clone, with other IDs, paths and a port. In the end the usual resource takes it over in maintenance
+//! mode, so Postgres goes on, and the operator's constraints apply again. Then each standby restarts at the usual port.
+
+mod resource;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_pacemaker::{PORT, crm_mon::Role, xml::Element};
+use pgcm_postgres::{conninfo, pid_file::PidFile};
+use pgcm_system::{
+    command::Call,
+    files::{self, Owner},
+    shell,
+};
+
+use crate::{
+    config::Config,
+    machine::{
+        edit::Editable,
+        record,
+        systemd::{self, systemctl},
+    },
+    manager::{
+        ManagerError,
+        pacemaker::{
+            AGENT, PacemakerManager,
+            profile::Pacemaker,
+            setup::{find, manager, property, resources},
+            upgrade::resource::second_id,
+        },
+        setup::{Local, USER},
+        upgrade::{Phase, SecondCluster, Site, Waiting, archive, until},
+    },
+    model::rollout::Task,
+};
+
+const MAINTENANCE: &str = "maintenance-mode";
+const LIFETIMES: [&str; 2] = ["forever", "reboot"];
+const RESTART: Duration = Duration::from_secs(600);
+
+#[derive(Debug, thiserror::Error)]
+enum UpgradeError {
+    #[error(
+        "only {AGENT} can move a cluster to another port while it runs, and the resource has {0}; replace the agent first (docs/guides/existing-pacemaker.md)"
+    )]
+    OtherAgent(String),
+    #[error(
+        "the resource runs Postgres as {0}, and pgcm upgrades only clusters of the user {USER}"
+    )]
+    OtherUser(String),
+    #[error(
+        "the resource takes parameters from a template or an id-ref, which pgcm cannot copy; write them out"
+    )]
+    Shared,
+    #[error("the CIB has no clone with the resource {0}")]
+    NoClone(String),
+    #[error("the CIB has a resource {0} already; remove it")]
+    Occupied(String),
+    #[error("the copy of the new primary has failed: {0}")]
+    Copy(String),
+    #[error(
+        "Pacemaker would restart the primary at the end of maintenance mode, so that stays on; look at: crm_simulate -SL"
+    )]
+    WouldRestart,
+    #[error("this node has become the primary, so it cannot restart; run the command again")]
+    IsPrimary,
+}
+
+/// The resources of both clusters, and the CIB as it was when the task began.
+struct Both<'a> {
+    site: &'a Site<'a>,
+    usual: PacemakerManager,
+    second: PacemakerManager,
+    cib: Element,
+}
+
+/// The clone of the `resource`, and the resource itself.
+fn clone_of<'a>(
+    cib: &'a Element,
+    resource: &str,
+) -> Result<(&'a Element, &'a Element), UpgradeError> {
+    let found = resources(cib).into_iter().find(|(_, it)| it.attribute("id") == resource);
+    found.ok_or_else(|| UpgradeError::NoClone(resource.to_owned()))
+}
+
+impl<'a> Both<'a> {
+    async fn read(site: &'a Site<'a>) -> Result<Self, ManagerError> {
+        let (usual, mut config) = (manager(site.config), site.config.clone());
+        config.pacemaker.resource = second_id(&config.pacemaker.resource, site.layout);
+        Ok(Self { site, cib: usual.pacemaker.cib().await?, second: manager(&config), usual })
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &Element> {
+        self.cib.below(&["configuration", "nodes", "node"])
+    }
+
+    fn clone_id(&self, of: &PacemakerManager) -> Option<&str> {
+        clone_of(&self.cib, of.pacemaker.resource()).ok().map(|(clone, _)| clone.attribute("id"))
+    }
+
+    async fn cibadmin(&self, args: &[&str]) -> Result<(), ManagerError> {
+        Ok(self.usual.pacemaker.tool("cibadmin", args).await.map(drop)?)
+    }
+
+    /// Sets or deletes an attribute of `node`, unless it has this `value` already.
+    async fn set_attribute(
+        &self,
+        node: &str,
+        (name, lifetime): (&str, &str),
+        value: Option<&str>,
+    ) -> Result<(), ManagerError> {
+        if resource::attributes(&self.cib, node, lifetime).get(name).copied() == value {
+            return Ok(());
+        }
+        let change = value.map_or("--delete".to_owned(), |it| format!("--update={it}"));
+        let args = ["--node", node, "--name", name, "--lifetime", lifetime, &change];
+        Ok(self.usual.pacemaker.tool("crm_attribute", &args).await.map(drop)?)
+    }
+
+    async fn set_port(&self, node: &str, port: Option<u16>) -> Result<(), ManagerError> {
+        let (name, port) =
+            (format!("{}-{PORT}", self.usual.pacemaker.resource()), port.map(|it| it.to_string()));
+        self.set_attribute(node, (&name, "forever"), port.as_deref()).await
+    }
+
+    /// Makes the file with the password for replication cover the interim port, or no longer.
+    async fn cover_port(&self, has_interim: bool) -> Result<(), ManagerError> {
+        let Site { user, layout, .. } = *self.site;
+        let options = self.usual.parameters(&self.cib).await?.remove("primary_conninfo_opt");
+        let home = user
+            .variables
+            .iter()
+            .find(|(name, _)| name == "HOME")
+            .map(|(_, it)| format!("{it}/.pgpass"));
+        let Some(file) =
+            options.and_then(|it| conninfo::get(&it, "passfile")).or(home).map(PathBuf::from)
+        else {
+            return Ok(());
+        };
+        if !file.exists() {
+            return Ok(());
+        }
+        let edit =
+            |text: &str| Ok::<_, ManagerError>(resource::passwords(text, layout, has_interim));
+        Editable::find(&file, user, true).await?.edit(edit).await
+    }
+
+    /// Lets the second cluster run on this node. The first node adds it, with a ban for each other one.
+    async fn launch(&self) -> Result<(), ManagerError> {
+        let (Site { layout, is_first, .. }, own) = (*self.site, &self.usual.node);
+        let clone =
+            resource::second_clone(clone_of(&self.cib, self.usual.pacemaker.resource())?.0, layout);
+        let is_new = self.clone_id(&self.second).is_none();
+        let constraint = |node: &Element| match node.attribute("uname") == own {
+            true => Some(resource::on_node(clone.attribute("id"), node, "0")),
+            false => is_new.then(|| resource::on_node(clone.attribute("id"), node, "-INFINITY")),
+        };
+        let mut xml = format!(
+            "<constraints>{}</constraints>",
+            self.nodes().filter_map(constraint).collect::<String>()
+        );
+        if is_new && is_first {
+            self.site.as_user(async { set_archive(&layout.data.interim) }).await?;
+            xml.insert_str(0, &format!("<resources>{}</resources>", clone.xml()));
+        }
+        let xml = format!("<configuration>{xml}</configuration>");
+        self.cibadmin(&[
+            "--modify",
+            "--allow-create",
+            "--scope",
+            "configuration",
+            "--xml-text",
+            &xml,
+        ])
+        .await?;
+        let is_up = |role: Option<&Role>| {
+            role == Some(&Role::Promoted)
+                || (!(is_first && is_new) && role == Some(&Role::Unpromoted))
+        };
+        self.until_role(&self.second, "start", is_up).await
+    }
+
+    async fn until_role(
+        &self,
+        of: &PacemakerManager,
+        action: &'static str,
+        is_done: impl Fn(Option<&Role>) -> bool,
+    ) -> Result<(), ManagerError> {
+        match of.until(action, Duration::from_secs(20), is_done).await {
+            Err(super::stops::RestartError::Late(_)) => Err(Waiting(format!(
+                "Pacemaker must {action} {} (crm_mon -Afr -1)",
+                of.pacemaker.resource()
+            ))
+            .into()),
+            other => Ok(other?),
+        }
+    }
+
+    /// Copies the new primary, in a unit of its own. That may take hours.
+    async fn copy(&self) -> Result<(), ManagerError> {
+        let (site, unit) = (self.site, copy_unit(self.site));
+        let [script, done] = ["copy.sh", "copied"].map(|it| site.root_file(it));
+        match &*systemd::property(&unit, "ActiveState").await? {
+            _ if done.exists() => return Ok(()),
+            "failed" => {
+                systemctl(&["reset-failed", &unit]).await?;
+                return Err(UpgradeError::Copy(systemd::last_words(&unit).await).into());
+            }
+            "inactive" => {
+                // What an earlier copy has left.
+                let _ = site
+                    .user
+                    .during(async { fs::remove_dir_all(&site.layout.data.interim) })
+                    .await?;
+                let lines =
+                    self.second.copy_commands().await.map_err(|it| Waiting(it.to_string()))?.lines;
+                let end = shell::line(&["touch", &done.to_string_lossy()]);
+                files::replace(&script, [lines, vec![end]].concat().join(" && "), Owner::Writer)?;
+                let args = ["--quiet", "--unit", &unit, "/bin/sh", &script.to_string_lossy()];
+                systemd::run(
+                    Call::new("systemd-run", &args, Duration::from_secs(30)),
+                    format!("start {unit}"),
+                )
+                .await?;
+            }
+            _ => {}
+        }
+        Err(Waiting(format!("the unit {unit} copies the new primary")).into())
+    }
+
+    /// Stops the cluster `of` on all nodes, and waits for this one.
+    async fn stop(&self, of: &PacemakerManager) -> Result<(), ManagerError> {
+        let Some(clone) = self.clone_id(of) else { return Ok(()) };
+        self.usual.add("constraints", &resource::stop(clone)).await?;
+        self.until_role(of, "stop", |role| role.is_none_or(|it| *it == Role::Stopped)).await
+    }
+
+    /// Switches maintenance mode on, and waits until no action runs.
+    async fn hold(&self) -> Result<(), ManagerError> {
+        let file = self.site.root_file(MAINTENANCE);
+        if !file.exists() {
+            let before = property(&self.cib, MAINTENANCE).unwrap_or_default();
+            record::write(&file, &serde_json::json!({"before": before}))?;
+        }
+        self.usual.set_property(MAINTENANCE, "true").await?;
+        self.until_idle().await
+    }
+
+    async fn until_idle(&self) -> Result<(), ManagerError> {
+        let waited = self.usual.pacemaker.tool("crm_resource", &["--wait", "--timeout=20s"]).await;
+        until(waited.is_ok(), "Pacemaker must end its actions (crm_mon -Afr -1)")
+    }
+
+    /// Gives the usual resource the paths and the claims of the second one, which it deletes.
+    async fn rename(&self) -> Result<(), ManagerError> {
+        let [usual, second] = [&self.usual, &self.second].map(|it| it.pacemaker.resource());
+        if self.clone_id(&self.second).is_some() {
+            for node in self.nodes().map(|it| it.attribute("uname")) {
+                for lifetime in LIFETIMES {
+                    let values = resource::attributes(&self.cib, node, lifetime);
+                    for (old, new) in
+                        resource::attribute_names(usual).zip(resource::attribute_names(second))
+                    {
+                        self.set_attribute(node, (&old, lifetime), values.get(&*new).copied())
+                            .await?;
+                    }
+                }
+                self.set_port(node, Some(self.site.layout.interim_port)).await?;
+            }
+            let (clone, primitive) = clone_of(&self.cib, usual)?;
+            let adopted = resource::adopted(primitive, self.site.layout).xml();
+            self.cibadmin(&["--modify", "--xml-text", &adopted]).await?;
+            self.usual.pacemaker.forget(&resource::stop_id(clone.attribute("id"))).await?;
+        }
+        self.remove_second().await?;
+        self.usual.pacemaker.tool("crm_resource", &["--refresh", "--resource", usual]).await?;
+        self.until_idle().await?;
+        until(
+            self.usual.view().await?.promoted().len() == 1,
+            "Pacemaker must find the running primary (crm_mon -Afr -1)",
+        )
+    }
+
+    /// Deletes the second resource, and all that Pacemaker remembers of it. It would stop a running one that it remembers.
+    async fn remove_second(&self) -> Result<(), ManagerError> {
+        let second = self.second.pacemaker.resource();
+        if let Some(clone) = self.clone_id(&self.second) {
+            let all = format!("//rsc_location[@rsc='{clone}'] | //resources/*[@id='{clone}']");
+            self.cibadmin(&["--delete-all", "--force", "--xpath", &all]).await?;
+        }
+        let is_remembered = async || {
+            Ok::<_, ManagerError>(
+                find(&self.usual.pacemaker.cib().await?, "lrm_resource", second).is_some(),
+            )
+        };
+        if is_remembered().await? {
+            // Pacemaker may have forgotten it just now.
+            let _ = self
+                .usual
+                .pacemaker
+                .tool("crm_resource", &["--refresh", "--resource", second])
+                .await;
+        }
+        until(!is_remembered().await?, format!("Pacemaker must forget {second}"))
+    }
+
+    async fn release(&self) -> Result<(), ManagerError> {
+        let before: Option<serde_json::Value> = record::read(&self.site.root_file(MAINTENANCE))?;
+        if self
+            .usual
+            .pacemaker
+            .restarts_after_maintenance(&self.usual.view().await?, &self.cib)
+            .await?
+        {
+            return Err(UpgradeError::WouldRestart.into());
+        }
+        let before = before.unwrap_or_default();
+        self.usual.set_property(MAINTENANCE, before["before"].as_str().unwrap_or_default()).await?;
+        self.until_idle().await
+    }
+
+    /// Restarts this standby at the usual port.
+    async fn return_port(&self) -> Result<(), ManagerError> {
+        let (site, own) = (self.site, &self.usual.node);
+        let port =
+            site.user.during(async { PidFile::listens(site.data()).map(|(port, _)| port) }).await?;
+        if port == Some(site.layout.port) {
+            return Ok(());
+        }
+        if self.usual.view().await?.promoted().contains(&own.as_str()) {
+            return Err(UpgradeError::IsPrimary.into());
+        }
+        self.usual.restart_standby_with(RESTART, self.set_port(own, Some(site.layout.port))).await
+    }
+
+    /// Removes all that is left in the CIB. No parameter changes by that, so nothing restarts.
+    async fn clean(&self) -> Result<(), ManagerError> {
+        self.remove_second().await?;
+        let set = resource::port_set_id(self.usual.pacemaker.resource());
+        if find(&self.cib, "instance_attributes", &set).is_some() {
+            self.usual.delete(&format!("//instance_attributes[@id='{set}']")).await?;
+        }
+        for node in self.nodes().map(|it| it.attribute("uname")) {
+            for name in resource::attribute_names(self.second.pacemaker.resource()) {
+                for lifetime in LIFETIMES {
+                    self.set_attribute(node, (&name, lifetime), None).await?;
+                }
+            }
+            self.set_port(node, None).await?;
+        }
+        Ok(())
+    }
+}
+
+fn copy_unit(site: &Site<'_>) -> String {
+    format!("pgcm-upgrade-copy-{}", site.name)
+}
+
+/// Gives the stopped cluster in `data` its own archive, as `ALTER SYSTEM` would. Its standbys copy that.
+fn set_archive(data: &Path) -> Result<(), ManagerError> {
+    let file = data.join("postgresql.auto.conf");
+    let lines = archive::wanted(data)
+        .into_iter()
+        .map(|(name, value)| pgcm_postgres::upgrade::settings::line(&name, &value));
+    let text = files::read_commented(&file)?;
+    let missing: String = lines.filter(|line| !text.contains(line)).collect();
+    Ok(files::replace(&file, text + &missing, Owner::Writer)?)
+}
+
+#[tonic::async_trait]
+impl SecondCluster for Pacemaker {
+    async fn examine(&self, config: &Config, _: &Local) -> Result<Option<PathBuf>, ManagerError> {
+        let manager = manager(config);
+        let (agent, cib) = (manager.view().await?.agent, manager.pacemaker.cib().await?);
+        if agent != AGENT {
+            return Err(UpgradeError::OtherAgent(agent).into());
+        }
+        let (_, primitive) = clone_of(&cib, &config.pacemaker.resource)?;
+        let mut parts = primitive.all("instance_attributes").flat_map(Element::descendants);
+        if primitive.attributes.contains_key("template")
+            || parts.any(|it| it.attributes.contains_key("id-ref"))
+        {
+            return Err(UpgradeError::Shared.into());
+        }
+        let mut parameters = manager.parameters(&cib).await?;
+        match parameters.remove("pgdba").filter(|it| it != USER) {
+            Some(other) => Err(UpgradeError::OtherUser(other).into()),
+            None => Ok(parameters
+                .get("config")
+                .and_then(|it| Path::new(it).parent())
+                .map(Path::to_owned)),
+        }
+    }
+
+    async fn plan(&self, site: &Site<'_>) -> Result<Vec<String>, ManagerError> {
+        let both = Both::read(site).await?;
+        let [usual, second] = [&both.usual, &both.second].map(|it| it.pacemaker.resource());
+        if find(&both.cib, "primitive", second).is_some() {
+            return Err(UpgradeError::Occupied(second.to_owned()).into());
+        }
+        Ok(vec![
+            format!(
+                "run it as the resource {second}, without the constraints and addresses of {usual}"
+            ),
+            format!("at `finish`: give it to the resource {usual}, in maintenance mode"),
+        ])
+    }
+
+    fn watch(&self, site: &Site<'_>, config: &mut Config) {
+        if site.phase < Phase::Adopted {
+            config.pacemaker.resource = second_id(&config.pacemaker.resource, site.layout);
+        }
+    }
+
+    async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError> {
+        let both = Both::read(site).await?;
+        match task {
+            Task::Configure => both.cover_port(true).await,
+            Task::Copy => both.copy().await,
+            Task::Launch => both.launch().await,
+            Task::Retire => both.stop(&both.usual).await,
+            Task::Hold | Task::Pause => both.hold().await,
+            Task::Rename => both.rename().await,
+            Task::Release => both.release().await,
+            Task::Return => both.return_port().await,
+            Task::Discard => {
+                // It may not exist.
+                let _ = systemctl(&["stop", &copy_unit(site)]).await;
+                both.stop(&both.second).await
+            }
+            Task::Clean { .. } => {
+                both.cover_port(false).await?;
+                if site.is_first { both.clean().await } else { Ok(()) }
+            }
+            _ => Ok(()),
+        }
+    }
+}

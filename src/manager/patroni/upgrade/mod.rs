@@ -1,0 +1,368 @@
+//! The second cluster of a major upgrade under Patroni.
+//!
+//! It has a Patroni of its own, with another scope and other ports. In the end the usual unit takes it over while Patroni is
+//! paused, so Postgres goes on. Then each standby restarts at the usual port.
+
+mod changes;
+mod files;
+mod member;
+
+use std::{path::PathBuf, time::Duration};
+
+use pgcm_postgres::pid_file::PidFile;
+use pgcm_system::{
+    files::{self as system_files, Owner},
+    proc,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    config::Config,
+    machine::systemd::{self, systemctl},
+    manager::{
+        ManagerError,
+        patroni::{
+            hook_setting,
+            members::runs,
+            profile::Patroni,
+            running,
+            settings::split,
+            upgrade::{
+                files::OwnFiles,
+                member::{CACHE, Member, at_port, cached},
+            },
+            values::is_on,
+            yaml_edit::EditError,
+        },
+        setup::{Local, USER},
+        upgrade::{
+            Left, Phase, RULE_MARK, SecondCluster, Settings, Site, archive, layout::Time, until,
+        },
+    },
+    model::rollout::Task,
+};
+
+const RESTART: Duration = Duration::from_secs(600);
+
+#[derive(Debug, thiserror::Error)]
+enum UpgradeError {
+    #[error("Patroni has no configuration file, which pgcm must change in the end; write one")]
+    NoFile,
+    #[error("Patroni does not run here; start it")]
+    Stopped,
+    #[error("Patroni does not run in a unit of systemd with User={USER}; give it one")]
+    NoUnit,
+    #[error(
+        "Patroni takes {0} from its environment, which pgcm cannot change; move that setting into its file"
+    )]
+    Variable(String),
+    #[error(
+        "Patroni's postgresql.connect_address has another port than Postgres, so no second cluster could be reached"
+    )]
+    Translated,
+    #[error("pgcm cannot upgrade a cluster of Citus")]
+    Citus,
+    #[error(
+        "Patroni keeps its state with Raft, whose port and journal a second Patroni cannot share"
+    )]
+    Raft,
+    #[error(
+        "the new cluster needs the scope {scope}, but {reason}; if Patroni's user in etcd has rights only for its own prefix, run: etcdctl role grant-permission ROLE --prefix=true readwrite {prefix}"
+    )]
+    Scope { scope: String, prefix: String, reason: String },
+    #[error("in {}", path.display())]
+    Edit { path: PathBuf, source: EditError },
+    #[error("`patronictl {command}` failed: {reason}")]
+    Patronictl { command: String, reason: String },
+    #[error("this node has become the primary, so it cannot restart; run the command again")]
+    IsPrimary,
+}
+
+async fn is_active(unit: &str) -> Result<bool, ManagerError> {
+    Ok(!["inactive", "failed"].contains(&&*systemd::property(unit, "ActiveState").await?))
+}
+
+fn second_unit(name: &str) -> String {
+    format!("pgcm-upgrade-patroni@{name}")
+}
+
+/// Starts the second Patroni, and waits until its Postgres runs. On the first node it begins the new cluster.
+async fn start_second(site: &Site<'_>) -> Result<(), ManagerError> {
+    let (layout, unit) = (site.layout, second_unit(site.name));
+    let data = &layout.data.interim;
+    if site.is_first && !data.join(CACHE).exists() {
+        let (old, own) = (Member::usual(site).await?, OwnFiles::read(site).await?);
+        let old = site.as_user(old.api.whole_dynamic()).await?;
+        let is_moving = ["pgcm", "pgcm-mode", "pgcm-strict"].iter().any(|it| !old[it].is_null());
+        until(
+            !is_moving && !is_on(&old["pause"]),
+            "the old cluster is paused, or its primary is moving",
+        )?;
+        let write = async {
+            let dynamic = changes::first_dynamic(&old, &own.all, layout, &archive::wanted(data));
+            system_files::replace(&data.join(CACHE), dynamic.to_string(), Owner::Writer)
+        };
+        site.as_user(write).await?;
+    }
+    if !is_active(&unit).await? {
+        systemctl(&["enable", "--now", &unit]).await?;
+    }
+    let second = Member::second(site).await?;
+    let what = format!("Patroni must start the new Postgres (journalctl -u {unit})");
+    second.until_running(&what, &changes::interim_scope(layout)).await?;
+    second
+        .until(&what, || async {
+            // This fails until the first member has stored the dynamic configuration.
+            second.api.wake().await?;
+            Ok(second.api.cluster().await?.members.iter().any(|it| it.role == "leader"))
+        })
+        .await
+}
+
+/// Stops the usual Patroni, and gives the port of its API to the second one at once. Load balancers ask there.
+async fn retire(site: &Site<'_>) -> Result<(), ManagerError> {
+    let (layout, usual, second) =
+        (site.layout, Member::usual(site).await?, Member::second(site).await?);
+    let scope = changes::interim_scope(layout);
+    if site.as_user(usual.api.own()).await.is_ok_and(|own| own.patroni["scope"] == scope) {
+        return Ok(());
+    }
+    if is_active(&layout.unit).await? {
+        // Otherwise the other members would promote one after the other.
+        usual.configure(|_| json!({"pause": true})).await?;
+        usual
+            .until("the old cluster must pause", || async { Ok(usual.api.own().await?.pause) })
+            .await?;
+    }
+    // This finds the password for the API while the files still name its port.
+    let _ = site.as_user(second.api.may_change()).await;
+    systemctl(&["disable", "--no-reload", "--now", &layout.unit]).await?;
+    site.as_user(async {
+        files::set_api_port(site, Patroni.api_port(site.config).unwrap_or_default())
+    })
+    .await?;
+    systemctl(&["reload-or-restart", &second_unit(site.name)]).await?;
+    // It reloads in the next run of its loop, and may close the port before it answers.
+    let _ = site.as_user(second.api.wake()).await;
+    usual.until_running("the new cluster's Patroni must take the usual port", &scope).await
+}
+
+/// Frees the usual scope, and pauses the new cluster.
+async fn hold(site: &Site<'_>) -> Result<(), ManagerError> {
+    files::remove_scope(site, &site.layout.cluster).await?;
+    let old = site.user.during(async { cached(&site.layout.data.old) }).await?;
+    Member::usual(site).await?.configure(|now| changes::held(now, &old, site.layout)).await
+}
+
+/// Pauses the new cluster again, if somebody has resumed it. A Patroni that is between its units begins paused.
+async fn pause(site: &Site<'_>) -> Result<(), ManagerError> {
+    let member = Member::usual(site).await?;
+    if site.as_user(member.api.own()).await.is_ok_and(|own| !own.pause) {
+        member.configure(|_| json!({"pause": true})).await?;
+    }
+    Ok(())
+}
+
+/// Lets the usual unit run the new cluster.
+async fn adopt(site: &Site<'_>) -> Result<(), ManagerError> {
+    let (layout, own) = (site.layout, OwnFiles::read(site).await?);
+    let dynamic = site.user.during(async { cached(site.data()) }).await?;
+    own.change(&changes::adopted(&own.all, &dynamic, layout), true).await?;
+    if layout.is_enabled {
+        systemctl(&["enable", "--no-reload", &layout.unit]).await?;
+    }
+    systemctl(&["start", &layout.unit]).await?;
+    let what =
+        format!("Patroni must take over the running Postgres (journalctl -u {})", layout.unit);
+    Member::usual(site).await?.until_running(&what, &layout.cluster).await
+}
+
+async fn revoke(site: &Site<'_>, needs_logical: bool) -> Result<(), ManagerError> {
+    let member = Member::usual(site).await?;
+    OwnFiles::read(site).await?.set_rules(&[], true).await?;
+    member.configure(|now| changes::revoked(now, needs_logical)).await?;
+    site.as_user(member.api.reload()).await?;
+    let is_applied = |saved: &Value| {
+        let is_held = site.phase == Phase::Adopted && is_on(&saved["pause"]);
+        saved[changes::BEFORE].is_null() && !is_held && !saved.to_string().contains(RULE_MARK)
+    };
+    member.until_saved("Patroni must apply the former settings", site.data(), is_applied).await
+}
+
+/// Restarts this standby at the usual port.
+async fn return_port(site: &Site<'_>) -> Result<(), ManagerError> {
+    let (port, member, own) =
+        (site.layout.port, Member::usual(site).await?, OwnFiles::read(site).await?);
+    if site
+        .user
+        .during(async { PidFile::listens(site.data()).is_none_or(|(it, _)| it != port) })
+        .await?
+    {
+        if site.as_user(member.api.own()).await?.role != "replica" {
+            return Err(UpgradeError::IsPrimary.into());
+        }
+        own.change(&changes::ports(&own.all, "postgresql", port), true).await?;
+        site.as_user(member.api.reload()).await?;
+        let written = site.layout.config_at(Time::Final).join("postgresql.conf");
+        let has_port = || async {
+            Ok(system_files::read_commented(&written)?.contains(&format!("\nport = '{port}'")))
+        };
+        member.until("Patroni must read the usual port", has_port).await?;
+        site.as_user(member.api.restart(RESTART)).await?;
+    }
+    let is_listed = || async {
+        member.api.wake().await?;
+        let members = member.api.cluster().await?.members;
+        Ok(members
+            .iter()
+            .any(|it| it.name == site.config.node.name && it.port == Some(port) && runs(it)))
+    };
+    member.until("Patroni must start Postgres at the usual port", is_listed).await
+}
+
+async fn clean(site: &Site<'_>) -> Result<(), ManagerError> {
+    if site.directory().join("run").exists() {
+        files::remove_scope(site, &changes::interim_scope(site.layout)).await?;
+    }
+    let member = Member::usual(site).await?;
+    let restore_hook = async {
+        if member.api.before_stop().await?.is_some_and(|it| hook_setting::is_ours(&it)) {
+            hook_setting::change(&member.api, site.layout.port, true).await?;
+        }
+        Ok::<_, ManagerError>(())
+    };
+    if site.phase == Phase::Returned { site.as_user(restore_hook).await } else { Ok(()) }
+}
+
+#[tonic::async_trait]
+impl SecondCluster for Patroni {
+    async fn examine(&self, _: &Config, local: &Local) -> Result<Option<PathBuf>, ManagerError> {
+        let unit = local.unit.as_ref().ok_or(UpgradeError::NoUnit)?;
+        if systemd::property(unit, "User").await? != USER {
+            return Err(UpgradeError::NoUnit.into());
+        }
+        let examine = async {
+            let is_it = |it: &_| local.file.is_some() && running::place(it) == local.file;
+            let process = running::all().into_iter().find(is_it).ok_or(UpgradeError::NoFile)?;
+            let changed = ["BIN_DIR", "CONFIG_DIR", "CONNECT_ADDRESS", "DATA_DIR", "LISTEN"];
+            let is_changed = |name: &String| {
+                name.strip_prefix("PATRONI_POSTGRESQL_").is_some_and(|it| changed.contains(&it))
+            };
+            let variable =
+                proc::environment(process.pid).into_iter().map(|(name, _)| name).find(is_changed);
+            let settings = running::settings(&process)?;
+            let announced =
+                settings.text("/postgresql/connect_address").map(|it| split(it).1.unwrap_or(5432));
+            let is_translated = announced.is_some_and(|it| it != settings.postgres_port());
+            let obstacle = variable.map(UpgradeError::Variable);
+            let obstacle = obstacle.or(is_translated.then_some(UpgradeError::Translated));
+            let obstacle =
+                obstacle.or((!settings.all["raft"].is_null()).then_some(UpgradeError::Raft));
+            match obstacle.or(settings.is_citus().then_some(UpgradeError::Citus)) {
+                Some(obstacle) => Err(ManagerError::from(obstacle)),
+                None => Ok(settings.text("/postgresql/config_dir").map(|it| process.path(it))),
+            }
+        };
+        pgcm_system::user::Identity::of(USER)?.during(examine).await?
+    }
+
+    async fn plan(&self, site: &Site<'_>) -> Result<Vec<String>, ManagerError> {
+        let (layout, own) = (site.layout, OwnFiles::read(site).await?);
+        own.set_rules(&[format!("# a rule{RULE_MARK}")], false).await?;
+        let changes = changes::adopted(&own.all, &Value::Null, layout);
+        own.change(&changes, false).await?;
+        own.check_scope(&changes::interim_scope(layout)).await?;
+        let is_lasting = |key: &&str| !["listen", "connect_address"].contains(key);
+        let keys = changes
+            .iter()
+            .filter_map(|(path, _)| path.last().map(String::as_str))
+            .filter(is_lasting);
+        let keys = Vec::from_iter(std::collections::BTreeSet::from_iter(keys)).join(", ");
+        let (scope, unit) = (changes::interim_scope(layout), second_unit(site.name));
+        let file = layout.file.clone().unwrap_or_default();
+        Ok(vec![
+            format!(
+                "run it in the unit {unit} with the scope {scope}, without callbacks and watchdog"
+            ),
+            format!(
+                "at `finish`: give it to the unit {} and the scope {}, and change {keys} in {}",
+                layout.unit,
+                layout.cluster,
+                file.display()
+            ),
+        ])
+    }
+
+    fn api_port(&self, config: &Config) -> Option<u16> {
+        reqwest::Url::parse(&config.patroni.api).ok()?.port_or_known_default()
+    }
+
+    fn unit(&self, name: &str) -> Option<String> {
+        Some(second_unit(name))
+    }
+
+    fn watch(&self, site: &Site<'_>, config: &mut Config) {
+        if site.phase < Phase::Retired {
+            config.patroni = at_port(&config.patroni, site.layout.api_port);
+        }
+    }
+
+    async fn admit(
+        &self,
+        site: &Site<'_>,
+        rules: &[String],
+        settings: &Settings,
+    ) -> Result<Left, ManagerError> {
+        let (member, own) = (Member::usual(site).await?, OwnFiles::read(site).await?);
+        let (shared, left): (Settings, Settings) =
+            settings.clone().into_iter().partition(|(name, _)| changes::DYNAMIC.contains(&&**name));
+        own.set_rules(rules, true).await?;
+        member
+            .configure(|now| {
+                changes::admitted(now, if own.has_rules() { &[] } else { rules }, &shared)
+            })
+            .await?;
+        let dynamic = site.as_user(member.api.whole_dynamic()).await?;
+        site.as_user(member.api.reload()).await?;
+        let has_rules = own.has_rules()
+            || dynamic["postgresql"]["pg_hba"].as_array().is_some_and(|it| !it.is_empty());
+        // Patroni writes no rules into a file that the operator has chosen.
+        let is_own_file = [&own.all, &dynamic]
+            .iter()
+            .any(|it| !it["postgresql"]["parameters"]["hba_file"].is_null());
+        Ok(Left { has_rules: !has_rules || is_own_file, settings: left })
+    }
+
+    async fn let_go(&self, site: &Site<'_>) -> Result<(), ManagerError> {
+        let unit = second_unit(site.name);
+        if is_active(&unit).await? {
+            // Otherwise it would stop Postgres. The usual Patroni begins with what this one has saved.
+            let is_paused = |saved: &Value| is_on(&saved["pause"]);
+            Member::usual(site)
+                .await?
+                .until_saved("the new cluster must pause", &site.layout.data.interim, is_paused)
+                .await?;
+        }
+        Ok(systemctl(&["disable", "--no-reload", "--now", &unit]).await?)
+    }
+
+    async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError> {
+        match task {
+            Task::Configure => OwnFiles::read(site).await?.write_second().await,
+            Task::Copy => start_second(site).await,
+            Task::Launch => {
+                start_second(site).await?;
+                site.as_user(Member::second(site).await?.api.reload()).await
+            }
+            Task::Retire => retire(site).await,
+            Task::Hold => hold(site).await,
+            Task::Pause => pause(site).await,
+            Task::Adopt => adopt(site).await,
+            Task::Release => Member::usual(site).await?.configure(|_| json!({"pause": null})).await,
+            Task::Revoke { keeps_logical } => revoke(site, *keeps_logical).await,
+            Task::Return => return_port(site).await,
+            Task::Clean { .. } if site.is_first => clean(site).await,
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! `pgcm upgrade finish` and `abort` after `start`: one cluster remains, with the names and the port that the old one had.
+
+use crate::{
+    checks::upgrade::listed,
+    exit::Exit,
+    model::{
+        Check, LOCK,
+        rollout::{Rollout, Stage, Task},
+        upgrade::{Side, UPGRADE_LOCK},
+    },
+    operation::{
+        driver::pipeline::StepError,
+        upgrade::{UpgradeResult, rollout::Coordinator},
+    },
+    store::upgrade::Stored,
+};
+
+/// The rollout that `finish` and `abort` must complete. `None` if the last upgrade was begun with `prepare`.
+pub fn rollout_of(stored: &Stored) -> Option<&Rollout> {
+    let is_last = |it: &&Rollout| {
+        !it.has_ended()
+            || stored
+                .upgrade
+                .as_ref()
+                .is_none_or(|last| last.has_ended() && last.old.system_identifier == it.old)
+    };
+    stored.rollout.as_ref().filter(is_last)
+}
+
+/// The side that remains, once a command has chosen it.
+fn chosen(stage: Stage) -> Option<Side> {
+    match stage {
+        Stage::Discarding | Stage::Aborted => Some(Side::Old),
+        _ => (stage > Stage::Following).then_some(Side::New),
+    }
+}
+
+/// For people: what happens to the nodes if the side `kept` remains.
+pub fn steps(rollout: &Rollout, kept: Side, deletes: bool) -> Vec<String> {
+    let port = rollout.usual_port;
+    let mut steps = match kept {
+        _ if rollout.has_ended() => Vec::new(),
+        Side::New => vec![
+            "stop the old cluster".to_owned(),
+            "give its names, units and files to the new one; there is no automatic failover meanwhile".to_owned(),
+            format!("move the new cluster to port {port}, with a rolling restart and a planned failover"),
+        ],
+        Side::Old => vec!["stop the new cluster, and remove its units and its configuration".to_owned()],
+    };
+    let undo = "remove the role of the upgrade, and take its settings back with a rolling restart";
+    steps.extend((!rollout.has_ended()).then(|| undo.to_owned()));
+    let data =
+        format!("the data of the {} cluster on {}", kept.other(), rollout.nodes().join(", "));
+    steps.push(if deletes { format!("DELETE {data}") } else { format!("keep {data}") });
+    steps
+}
+
+/// Whether the data of the side that is not `kept` is deleted. A copy that never had clients has nothing of its own.
+pub fn deletes(stored: &Stored, kept: Side, is_asked: bool) -> bool {
+    let is_ours = |old: &str| stored.open_rollout().is_some_and(|it| it.old == old);
+    let had_clients = stored
+        .upgrade
+        .as_ref()
+        .is_some_and(|it| is_ours(&it.old.system_identifier) && it.switches > 0);
+    is_asked || (kept == Side::Old && stored.open_rollout().is_some() && !had_clients)
+}
+
+impl Coordinator<'_> {
+    /// Checks that the `rollout` can end with the side `kept`. `Err` has the result if it cannot.
+    pub async fn check_end(&self, rollout: &Rollout, kept: Side) -> Result<(), UpgradeResult> {
+        let check = async {
+            let stored = self.store.upgrade().await?;
+            let is_switched = stored.upgrade.is_some_and(|it| {
+                it.old.system_identifier == rollout.old && it.active == Side::New
+            });
+            match (chosen(rollout.stage), kept) {
+                (Some(side), _) if side == kept => return Ok(()),
+                (Some(Side::New), _) => {
+                    return Err(self.refuse(
+                        "clients use the new cluster, for good",
+                        "run: pgcm upgrade finish",
+                    ));
+                }
+                (Some(Side::Old), _) => {
+                    return Err(self.refuse("the upgrade is aborted", "run: pgcm upgrade abort"));
+                }
+                (None, Side::New) if !is_switched => {
+                    return Err(self.refuse(
+                        "clients use the old cluster",
+                        "run `pgcm upgrade switch` first, or: pgcm upgrade abort",
+                    ));
+                }
+                // It must free the old cluster of its guard, also while a node is away.
+                (None, Side::Old) => return Ok(()),
+                (None, Side::New) => {}
+            }
+            for node in rollout.nodes() {
+                let failed = self.survey_of(&node, Some(rollout.version)).await.err();
+                self.add(
+                    failed.map(|it| Check::UpgradeNodes.refuse(it.reason, "bring that node back")),
+                );
+            }
+            self.passed()?;
+            self.try_restart(Check::UpgradeNodes).await
+        };
+        Box::pin(check).await.map_err(|error| self.ended(Err(error)))
+    }
+
+    /// Ends the upgrade with clients on the side `kept`. They must be there already.
+    pub async fn conclude(&self, kept: Side, deletes: bool) -> UpgradeResult {
+        let work = async {
+            let stored = self.store.upgrade().await?;
+            let mut rollout = rollout_of(&stored)
+                .cloned()
+                .ok_or_else(|| self.refuse("no upgrade has begun", ""))?;
+            if chosen(rollout.stage) == Some(kept.other()) {
+                return Err(self.refuse(
+                    "another command has ended the upgrade meanwhile",
+                    "run: pgcm upgrade status",
+                ));
+            }
+            let result = self.bring_to_end(&stored, &mut rollout, kept, deletes).await;
+            Ok(self.concluded(&rollout, result).await)
+        };
+        self.ended(self.holding(UPGRADE_LOCK, Box::pin(work)).await)
+    }
+
+    async fn bring_to_end(
+        &self,
+        stored: &Stored,
+        rollout: &mut Rollout,
+        kept: Side,
+        deletes: bool,
+    ) -> Result<UpgradeResult, StepError> {
+        let has_begun =
+            stored.upgrade.as_ref().is_some_and(|it| it.old.system_identifier == rollout.old);
+        if has_begun && (chosen(rollout.stage).is_none() || rollout.has_ended()) {
+            let upgrade = self.holding(LOCK, self.end(kept)).await?;
+            let clean = async {
+                // The other cluster is about to stop, so what it keeps does not matter.
+                if !rollout.has_ended() {
+                    let _ = self.await_clean(&upgrade, kept.other()).await;
+                }
+                self.await_clean(&upgrade, kept).await
+            };
+            self.until_signal(clean).await?;
+        }
+        let first = if kept == Side::New { Stage::Retiring } else { Stage::Discarding };
+        self.enter(rollout, chosen(rollout.stage).map_or(first, |_| rollout.stage)).await?;
+        if self.overrides(&Check::UpgradeNodes) {
+            self.forget_removed(rollout).await?;
+        }
+        let was_over = rollout.has_ended();
+        match kept {
+            Side::New => self.replace_old(rollout).await?,
+            Side::Old if was_over => {}
+            Side::Old => self.discard_new(rollout).await?,
+        }
+        self.each(rollout, &rollout.nodes(), Task::Clean { deletes }).await?;
+        self.enter(rollout, if kept == Side::New { Stage::Finished } else { Stage::Aborted })
+            .await?;
+        let Rollout { version, usual_port, .. } = *rollout;
+        let (words, command) = match kept {
+            Side::New => (
+                format!(
+                    "the upgrade is finished; clients use Postgres {version} at port {usual_port}"
+                ),
+                "finish",
+            ),
+            Side::Old => {
+                ("the upgrade is aborted; clients use the old cluster".to_owned(), "abort")
+            }
+        };
+        let hint = format!(
+            "the data of the {} cluster stays; once you have a backup, run: pgcm upgrade {command} --delete-data",
+            kept.other()
+        );
+        let words = if was_over {
+            format!("no upgrade is running; an earlier command has ended the last one: {words}")
+        } else {
+            words
+        };
+        Ok(self.outcome(Exit::Done, words, if deletes || was_over { "" } else { &hint }))
+    }
+
+    /// Goes on without the nodes that `pgcm leave` has removed. Any other one may come back with its units.
+    async fn forget_removed(&self, rollout: &mut Rollout) -> Result<(), StepError> {
+        let hosts = self.store.hosts().await?;
+        let mut others =
+            Vec::from_iter(rollout.nodes().into_iter().filter(|it| hosts.contains(it)));
+        if !others.is_empty() {
+            let new = Rollout { first: others.remove(0), others, ..rollout.clone() };
+            self.replace(Some(rollout), &new).await?;
+            *rollout = new;
+        }
+        Ok(())
+    }
+
+    async fn replace_old(&self, rollout: &mut Rollout) -> Result<(), StepError> {
+        if rollout.stage == Stage::Retiring {
+            // A load balancer that asks the cluster manager always finds a primary this way.
+            self.each(rollout, &self.primary_first(rollout).await?, Task::Retire).await?;
+            self.enter(rollout, Stage::Holding).await?;
+        }
+        if rollout.stage <= Stage::Adopting {
+            self.holding(LOCK, self.adopt(rollout)).await?;
+        }
+        if rollout.stage == Stage::Returning {
+            self.each(rollout, &rollout.nodes(), Task::Watch).await?;
+            // An earlier run may have dropped the role.
+            let _ = self.name_old_extensions().await;
+            self.revoke(rollout).await?;
+            self.return_ports(rollout).await?;
+            self.enter(rollout, Stage::Cleaning).await?;
+        }
+        Ok(())
+    }
+
+    /// Warns of extensions that `pg_upgrade` has left at their old version. An update can change what they do.
+    async fn name_old_extensions(&self) -> Result<(), StepError> {
+        let stored = self.store.upgrade().await?;
+        let Some((upgrade, view)) = stored.upgrade.zip(stored.active) else { return Ok(()) };
+        for database in upgrade.names() {
+            let old = "SELECT name FROM pg_available_extensions WHERE installed_version <> default_version ORDER BY 1";
+            let names = self.on_primary(&view, database).await?.column(old).await?;
+            let words = format!(
+                "in database {database}, these extensions have a newer version: {}",
+                listed(&names)
+            );
+            let remedy = "read their release notes, and run for each: ALTER EXTENSION NAME UPDATE";
+            self.add((!names.is_empty()).then(|| Check::UpgradeSettings.warn(words, remedy)));
+        }
+        Ok(())
+    }
+
+    /// Gives the running new cluster to the usual cluster manager, while that does not act.
+    async fn adopt(&self, rollout: &mut Rollout) -> Result<(), StepError> {
+        if rollout.stage == Stage::Holding {
+            self.on_first(rollout, Task::Hold).await?;
+            self.enter(rollout, Stage::Adopting).await?;
+        } else {
+            // The operator may have ended that since the last run.
+            self.on_first(rollout, Task::Pause).await?;
+        }
+        let mut nodes = self.primary_first(rollout).await?;
+        nodes.reverse();
+        self.each(rollout, &nodes, Task::Adopt).await?;
+        self.on_first(rollout, Task::Rename).await?;
+        self.each(rollout, &nodes, Task::Watch).await?;
+        self.on_first(rollout, Task::Release).await?;
+        self.enter(rollout, Stage::Returning).await
+    }
+
+    async fn discard_new(&self, rollout: &Rollout) -> Result<(), StepError> {
+        // The standbys stop first, so that none is promoted.
+        let (passive, mut nodes) = (self.store.upgrade().await?.passive, rollout.nodes());
+        nodes.sort_by_key(|node| passive.as_ref().is_some_and(|it| it.primary.name == *node));
+        self.each(rollout, &nodes, Task::Discard).await?;
+        self.revoke(rollout).await?;
+        self.restart_pending().await
+    }
+
+    /// Takes the role and the settings from the cluster that clients use.
+    async fn revoke(&self, rollout: &Rollout) -> Result<(), StepError> {
+        let stored = self.store.upgrade().await?;
+        let view = self.published(stored.active.as_ref())?;
+        let mut keeps_logical = false;
+        for node in [vec![self.login.primary(view)], self.login.standbys(view)].concat() {
+            // Without the role, an earlier run has decided this.
+            let Ok(sql) = self.login.server(&node).await else { continue };
+            keeps_logical |=
+                sql.finds("SELECT FROM pg_replication_slots WHERE slot_type = 'logical'").await?;
+        }
+        self.each(rollout, &self.primary_first(rollout).await?, Task::Revoke { keeps_logical })
+            .await
+    }
+}
