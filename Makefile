@@ -6,7 +6,7 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench check dependencies unit build images integration quickack security acceptance faults \
-  interruptions applications onboarding twins upgrade compare monitoring package package-test update playbook container config
+  interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -63,13 +63,16 @@ faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="n
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
 	@docker/interruptions
 
-onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded
+onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded|archived
 	@docker/onboarding $(or $(LAYOUT),debian)
 
 twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating" EVENTS="name …" SEED=1 OLD=commit
 	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating); do docker/twins $$it || status=1; done; exit $$status
 
-upgrade: setup ## a major upgrade; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest MACHINES=new
+rollout: setup ## a major upgrade in three commands; WHAT="next kills" CLUSTER=patroni
+	@docker/rollout $(or $(WHAT),next)
+
+upgrade: setup ## a major upgrade with `prepare`; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest MACHINES=new
 	@docker/upgrade $(or $(WHAT),drivers switches)
 
 compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"

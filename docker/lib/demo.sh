@@ -67,5 +67,5 @@ demo_upgrade() {
   print_total
   demo_sql -c "SELECT format('  %s rows from Postgres %s', count(*), version) FROM playground_demo GROUP BY version ORDER BY 1 DESC"
   echo "  errors: none"
-  say "Postgres $new_version has port 5433. This script knows only the first cluster, so end with: ${invocation}down"
+  say "Postgres $new_version has the port and the units of Postgres $old_version"
 }

@@ -1,16 +1,15 @@
-# The commands of docs/guides/upgrade.md, on a playground. The first line of each block says where it runs.
+# The commands of a guide to a major upgrade, on a playground. The first line of each block says where it runs.
 # shellcheck shell=bash
 
 upgrade_guide=docs/guides/upgrade.md
-# For a cluster that is no playground: a script for sed that gives the guide its names, and the machines with a PgBouncer.
+# For a cluster that is no playground: a script for sed that gives the guide its names.
 own_names=
-pooler_nodes=()
 
 # Sets $first to the primary, $old_version to its version, and $new_version to the next one that Debian has.
 plan_upgrade() {
   first=$(in_node pg01 pgcm status --output json | in_node pg01 jq -r .cluster.primary.name)
-  [ "$(in_node pg01 pgcm upgrade status)" = "no upgrade has begun" ] \
-    || fail "this playground has had an upgrade; start over: ${invocation}down"
+  in_node pg01 pgcm status --output json | in_node pg01 jq -e '.upgrade == null' > /dev/null \
+    || fail "this playground is in an upgrade; start over: ${invocation}down"
   old_version=$(as_postgres "$first" psql -XAtc "SELECT current_setting('server_version_num')::int / 10000")
   new_version=$(in_node pg01 ls -v /usr/lib/postgresql | awk -v old="$old_version" '$1 > old { print; exit }')
   [ -z "$new_version" ] || return 0
@@ -55,12 +54,14 @@ run_upgrade_block() {
   local block=$1 head node hosts=() manager=Pacemaker
   [ "$kind" != patroni ] || manager=Patroni
   head=$(head -n 1 "$block")
+  # Any other block is an example.
+  [[ $head = "# On "* ]] || return 0
   [[ $head != *", with "* || $head = *", with $manager" ]] || return 0
   case "${head%%, with *}" in
-    "# On pg01") hosts=("$first") ;;
+    "# On pg01" | "# On any node") hosts=("$first") ;;
     "# On each node") hosts=("${pg_nodes[@]}") ;;
     "# On the other nodes") for node in "${pg_nodes[@]}"; do [ "$node" = "$first" ] || hosts+=("$node"); done ;;
-    "# On each machine with a PgBouncer") hosts=("${pooler_nodes[@]:-${nodes[@]}}") ;;
+    "# On each machine with a PgBouncer") hosts=("${nodes[@]}") ;;
     *) fail "a block of $upgrade_guide does not say where it runs: $head" ;;
   esac
   # The image has the packages. The first replacement keeps the second from meeting its result.
@@ -69,10 +70,10 @@ run_upgrade_block() {
   say "${hosts[*]}: $(sed -n 2p "$block" | cut -c 1-90)"
   for node in "${hosts[@]}"; do
     in_node "$node" sh -c 'cat > /root/block' < "$block"
-    if ! in_node "$node" timeout 1200 bash -eu /root/block < /dev/null > "$work_dir/block.log" 2> "$work_dir/block.errors"; then
+    if ! in_node "$node" timeout 1200 bash -eu /root/block <<< y > "$work_dir/block.log" 2> "$work_dir/block.errors"; then
       { printf '\n%s\n\n' "$(cat "$block")"; tail -n 20 "$work_dir"/block.{errors,log}; } >&2
       fail "this block of $upgrade_guide failed on $node; the end of its output is above"
     fi
-    ! grep -q '^pgcm upgrade' "$block" || sed 's/^/       /' "$work_dir/block.log"
+    ! grep -q '^pgcm upgrade' "$block" || sed 's/^Continue.*N] //; s/^/       /' "$work_dir/block.log"
   done
 }

@@ -29,6 +29,7 @@ def every_change() -> list[Part]:
         Part("pacemaker", "make acceptance SELECT=essential CLUSTER=plain PGCM_ROUNDS=1"),
         Part("patroni", "make acceptance SELECT=essential-patroni CLUSTER=patroni PGCM_ROUNDS=1"),
         Part("onboarding-pigsty", "make onboarding LAYOUT=pigsty"),
+        Part("rollout", "make rollout"),
     ]
 
 
@@ -101,7 +102,7 @@ def rest(seed: int) -> list[Part]:
         ),
         *(
             Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
-            for layout in ("vip-manager", "callback")
+            for layout in ("vip-manager", "callback", "archived")
         ),
         *(
             Part(f"twins-{layout}", f"make twins LAYOUT={layout} SEED={seed}", 120)
@@ -109,6 +110,8 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
+        Part("rollout-pacemaker", "make rollout WHAT='kills next'"),
+        Part("rollout-patroni", "make rollout WHAT='kills next' CLUSTER=patroni"),
         Part("upgrade-pacemaker", "make upgrade WHAT='drivers again maintenance faults'"),
         Part(
             "upgrade-patroni",
