@@ -2,7 +2,10 @@
 //!
 //! Only the slots that exist there count, whoever has copied them: Postgres, the cluster manager or an extension.
 
-use pgcm_postgres::{observer::Slot, upgrade};
+use pgcm_postgres::{
+    observer::Slot,
+    upgrade::{self, spare},
+};
 
 use crate::{
     checks::survey::Survey,
@@ -21,14 +24,12 @@ pub(super) fn findings(
         there.iter().find(|it| it.name == slot.name && it.is_physical == slot.is_physical)
     };
     let (physical, logical): (Vec<_>, Vec<_>) = wanted.iter().partition(|slot| slot.is_physical);
+    let has_spare = there.iter().any(|it| spare::is_usable(&it.name));
     let flawed: Vec<_> = logical
         .into_iter()
-        .filter_map(|it| {
-            let flaw = flaw(it, copy(it))?;
-            Some((
-                if it.name.starts_with(upgrade::slots::PREFIX) { Flaw::OfUpgrade } else { flaw },
-                it,
-            ))
+        .filter_map(|it| match flaw(it, copy(it))? {
+            flaw if !it.name.starts_with(upgrade::slots::PREFIX) => Some((flaw, it)),
+            _ => (!has_spare && !spare::is_any(&it.name)).then_some((Flaw::OfUpgrade, it)),
         })
         .collect();
     let (mut findings, copying) = (Vec::new(), manager.advice(Advice::CopySlots));
@@ -82,7 +83,9 @@ impl Flaw {
                  there, so that they are copied again",
             ),
             Self::OfUpgrade => String::from(
-                "they belong to the major upgrade, which a failover would break; finish or abort it first",
+                "they belong to the major upgrade, which a failover would break. From Postgres 16 on, the supervise there \
+                 makes a spare slot, which takes half a minute once replication has caught up. Otherwise finish or abort \
+                 the upgrade first",
             ),
         }
     }
@@ -176,5 +179,9 @@ mod tests {
         assert_eq!(own.severity, Severity::Refuse);
         assert!(own.message.says("upgrade_pgcm_1") && own.remedy.says("abort"), "{own:?}");
         assert!(other.message.says("physical slots barman: "), "{other:?}");
+
+        let wanted = [slot("upgrade_pgcm_7_1", 9), slot("upgrade_pgcm_7_spare", 1)];
+        let refused = |there| findings(survey, "pg02", &wanted, &[slot(there, 5)]).len();
+        assert_eq!(["upgrade_pgcm_7_seed", "upgrade_pgcm_7_spare"].map(refused), [1, 0]);
     }
 }

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use pgcm_postgres::upgrade::slots;
+use pgcm_postgres::upgrade::{
+    slots,
+    spare::{self, Spare},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterView, Format, Primary, Since};
@@ -191,6 +194,8 @@ pub struct Measured {
     pub lag_bytes_per_second: i64,
     /// The next transaction ID. The passive cluster keeps up with that of the active one.
     pub next_transaction: u64,
+    /// The position in this cluster's WAL before which the other one needs no commit.
+    pub confirmed: u64,
 }
 
 impl Measured {
@@ -239,6 +244,12 @@ impl Upgrade {
             .iter()
             .zip(1..)
             .map(|(it, number)| (&*it.name, format!("{}{}{number}", slots::PREFIX, self.slot_tag)))
+    }
+
+    /// The slot by which the cluster on this `side` survives a failover, if its version allows that.
+    pub fn spare(&self, side: Side) -> Option<Spare> {
+        let is_possible = self.has_safeguards && self.cluster(side)?.version >= spare::SINCE;
+        is_possible.then(|| Spare::of(&self.slot_tag))
     }
 
     /// Whether the Postgres at `place` is no part of the cluster that clients use, whose view is `active`.

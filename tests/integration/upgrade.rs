@@ -10,6 +10,7 @@ mod rehearsal;
 mod schemas;
 mod security;
 mod server;
+mod spare;
 mod stuck;
 mod values;
 mod world;

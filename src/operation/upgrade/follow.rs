@@ -3,15 +3,22 @@
 use std::time::Duration;
 
 use pgcm_postgres::upgrade::link;
+use pgcm_system::poll::Poller;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    model::upgrade::{Side, Stuck, Upgrade},
+    model::{
+        Check,
+        upgrade::{Side, Stuck, Upgrade},
+    },
     operation::{
         driver::pipeline::StepError,
         upgrade::{Estimate, Upgrader, left, prepare::POLL_INTERVAL},
     },
 };
+
+/// Time limit for the spare slots of all standbys.
+const SPARES: Duration = Duration::from_secs(60);
 
 impl Upgrader {
     /// Returns `None` when the passive cluster has all that was committed before, or else the table at which replication is
@@ -43,6 +50,33 @@ impl Upgrader {
             drained = drain => drained,
             stuck = self.watch_lag(upgrade.active, limit, is_new) => stuck.map(Some),
         }
+    }
+
+    /// Waits until each standby has its spare slot, so that a failover does no harm. Warns if that takes long.
+    pub(super) async fn await_spares(&self, upgrade: &Upgrade) -> Result<(), StepError> {
+        let (stored, poller) = (self.store.upgrade().await?, Poller::new(SPARES, POLL_INTERVAL));
+        for (side, view) in
+            [(upgrade.active, stored.active), (upgrade.active.other(), stored.passive)]
+        {
+            let Some((spare, view)) = upgrade.spare(side).zip(view) else { continue };
+            for node in self.login.standbys(&view) {
+                let sql = self.login.server(&node).await?;
+                while !spare.exists(&sql).await? {
+                    if !poller.again().await {
+                        let words = format!(
+                            "{} has no spare slot in the {side} cluster yet, so a failover to it would break the upgrade",
+                            node.name
+                        );
+                        self.add([Check::LogicalSlots.warn(
+                            words,
+                            "it comes when the transactions that are open now have ended",
+                        )]);
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reports the passive cluster's lag until replication is stuck at a table that `is_new`.

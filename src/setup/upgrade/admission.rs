@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use pgcm_postgres::{
     pid_file::PidFile,
-    upgrade::{NAME, Sql, literal},
+    upgrade::{NAME, Sql, literal, slots},
 };
 use postgres_protocol::password::scram_sha_256;
 
@@ -133,9 +133,9 @@ impl Node {
     pub(super) async fn revoke(&self, keeps_logical: bool) -> Result<(), ManagerError> {
         let sql = self.postgres().await?;
         drop_role(&sql).await?;
-        // Postgres would not start with such a slot.
-        let keeps_logical = keeps_logical
-            || sql.finds("SELECT FROM pg_replication_slots WHERE slot_type = 'logical'").await?;
+        // With a lower `wal_level`, Postgres would not start while it has a logical slot.
+        slots::drop_all(&sql).await?;
+        let keeps_logical = keeps_logical || slots::others_have_logical(&sql).await?;
         self.manager(&Task::Revoke { keeps_logical }).await?;
         if sql
             .finds(&format!("SELECT FROM pg_hba_file_rules WHERE user_name = '{{{NAME}}}'"))

@@ -12,6 +12,7 @@ pub mod sequences;
 pub mod server_files;
 pub mod settings;
 pub mod slots;
+pub mod spare;
 pub mod survey;
 pub mod transactions;
 pub mod unreplicated;

@@ -268,8 +268,7 @@ impl Coordinator<'_> {
         for node in [vec![self.login.primary(view)], self.login.standbys(view)].concat() {
             // Without the role, an earlier run has decided this.
             let Ok(sql) = self.login.server(&node).await else { continue };
-            keeps_logical |=
-                sql.finds("SELECT FROM pg_replication_slots WHERE slot_type = 'logical'").await?;
+            keeps_logical |= slots::others_have_logical(&sql).await?;
         }
         self.each(rollout, &self.primary_first(rollout).await?, Task::Revoke { keeps_logical })
             .await

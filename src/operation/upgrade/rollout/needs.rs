@@ -24,12 +24,14 @@ pub(super) fn raised(surveys: &[(String, Survey)], databases: u32) -> BTreeMap<L
     let mut raised = BTreeMap::new();
     for (limit, value, _) in all() {
         let same = || all().filter(|(it, ..)| it == limit);
-        let needed = same().map(|(.., others)| others + databases).max().unwrap_or(0);
+        // One more slot is the spare one.
+        let own = databases + u32::from(*limit == Limit::MaxReplicationSlots);
+        let needed = same().map(|(.., others)| others + own).max().unwrap_or(0);
         if *value < needed {
             // Whoever uses the rest now and then must still find it.
             raised.insert(
                 *limit,
-                same().map(|(_, value, _)| value + databases).max().unwrap_or(0).max(needed),
+                same().map(|(_, value, _)| value + own).max().unwrap_or(0).max(needed),
             );
         }
     }

@@ -342,6 +342,7 @@ impl Coordinator<'_> {
         if verified.exit != Exit::Done {
             return Ok(verified);
         }
+        self.until_signal(self.await_spares(&upgrade)).await?;
         self.enter(rollout, Stage::Following).await?;
         let Rollout { version, interim_port, .. } = rollout;
         let (message, hint) = match upgrade.active {
@@ -353,7 +354,14 @@ impl Coordinator<'_> {
                 (verified.message.clone(), "clients use the new cluster; run: pgcm upgrade finish")
             }
         };
-        Ok(UpgradeResult { message, hint: hint.to_owned(), steps: Vec::new(), ..verified })
+        let findings = self.findings.lock().clone();
+        Ok(UpgradeResult {
+            message,
+            hint: hint.to_owned(),
+            findings,
+            steps: Vec::new(),
+            ..verified
+        })
     }
 }
 

@@ -3,11 +3,12 @@
 //! Only this loop changes them, one after the other. It learns that Postgres is the primary before it reads etcd. So it
 //! never opens a fence, or advances a slot, for a state that is older than one it or an earlier primary has acted on.
 
+mod spare;
 mod subscriber;
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots, transactions};
+use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots, spare::Spare, transactions};
 use pgcm_system::{clock, error::chain};
 use slog::{error, info, warn};
 use tokio::{
@@ -16,7 +17,9 @@ use tokio::{
 };
 
 use crate::{
-    agent::supervise::upgrade::{POLL, Part, Upgrades, failing::Failing, lag::Trend},
+    agent::supervise::upgrade::{
+        POLL, Part, Upgrades, failing::Failing, keeper::spare::SpareWork, lag::Trend,
+    },
     manager::ManagerError,
     model::upgrade::{Intent, Measured, Report, SHARED, Side, State, Stuck, Upgrade},
     store::{Store, StoreError, upgrade::Stored},
@@ -54,17 +57,17 @@ pub(super) struct Keeper<'a> {
     upgrades: &'a Upgrades,
     store: &'a Store,
     session: Option<Sql>,
-    /// The work that this primary has done on this timeline since the last switch.
+    /// The work that this node has done in its role since the last switch.
     done: Done,
     /// The last error that was logged.
     trouble: Option<String>,
 }
 
-/// What this primary need not do again until the next switch or promotion.
+/// What this node need not do again until the next switch or promotion.
 #[derive(Default)]
 struct Done {
     /// What this record is valid for: the start time of the upgrade, its number of switches, and the timeline.
-    era: (String, u32, u32),
+    era: (String, u32, Option<u32>),
     has_evicted: bool,
     keeps_slots: bool,
     advanced_at: Option<Instant>,
@@ -74,6 +77,7 @@ struct Done {
     failing: BTreeMap<String, Failing>,
     /// The end of the log of Postgres, and when it was read.
     log: Option<(Instant, String)>,
+    spare: SpareWork,
 }
 
 /// What one pass of the [`Keeper`] works with: a session, the upgrade's state in etcd, and this cluster's side.
@@ -165,6 +169,13 @@ impl<'a> Keeper<'a> {
             return Ok(Next::Rest);
         };
         let round = Round { sql: &sql, stored: &stored, upgrade, side };
+        let era = (upgrade.started_at.clone(), upgrade.switches, timeline);
+        if self.done.era != era {
+            self.done = Done { era, ..Done::default() };
+        }
+        if upgrade.has_ended() {
+            self.done.spare = SpareWork::default();
+        }
         let next = match timeline {
             Some(timeline) => self.as_primary(&round, timeline).await?,
             None => self.as_standby(&round).await?,
@@ -173,8 +184,8 @@ impl<'a> Keeper<'a> {
         Ok(next)
     }
 
-    /// Does a standby's part of the upgrade once: drops copies of slots that are no longer needed.
-    async fn as_standby(&self, round: &Round<'_>) -> Result<Next, KeepError> {
+    /// Does a standby's part of the upgrade once: keeps its spare slot, and drops slots that are no longer needed.
+    async fn as_standby(&mut self, round: &Round<'_>) -> Result<Next, KeepError> {
         let gauges = &self.upgrades.gauges;
         [&gauges.fenced, &gauges.stuck, &gauges.lag, &gauges.retained]
             .iter()
@@ -183,6 +194,7 @@ impl<'a> Keeper<'a> {
             slots::drop_all(round.sql).await?;
         } else if round.stored.announced().is_none() {
             slots::drop_outdated(round.sql).await?;
+            self.keep_spare(round, false).await?;
         }
         Ok(if round.is_clean() { Next::Rest } else { Next::Poll })
     }
@@ -192,10 +204,6 @@ impl<'a> Keeper<'a> {
         let Round { stored, upgrade, side, .. } = *round;
         if round.is_clean() {
             return Ok(Next::Rest);
-        }
-        let era = (upgrade.started_at.clone(), upgrade.switches, timeline);
-        if self.done.era != era {
-            self.done = Done { era, ..Done::default() };
         }
         let before = stored.report(side).unwrap_or_default();
         let mut report = Report {
@@ -297,19 +305,31 @@ impl<'a> Keeper<'a> {
             || (upgrade.new.is_some() && found.iter().all(|it| it.has_subscriber));
         let lag_bytes_per_second = self.done.trend.add(Instant::now(), lag_bytes, has_begun);
         let (at, next_transaction) = (clock::now_rfc3339(), transactions::next(round.sql).await?);
-        report.measured =
-            Measured { at, retained_bytes, lag_bytes, lag_bytes_per_second, next_transaction };
-        gauges.lag.set(lag_bytes.cast_signed());
-        gauges.retained.set(retained_bytes.cast_signed());
         let is_usable = |slot: &String| found.iter().any(|it| it.name == *slot && !it.is_lost);
         let missing = Vec::from_iter(upgrade.slots().filter(|(_, slot)| !is_usable(slot)));
+        let slowest = found.iter().map(|it| it.confirmed.0).min().filter(|_| missing.is_empty());
+        let confirmed = slowest.unwrap_or(report.measured.confirmed);
+        report.measured = Measured {
+            at,
+            retained_bytes,
+            lag_bytes,
+            lag_bytes_per_second,
+            next_transaction,
+            confirmed,
+        };
+        gauges.lag.set(lag_bytes.cast_signed());
+        gauges.retained.set(retained_bytes.cast_signed());
         if is_active {
-            self.publish(round, missing.first(), report).await?;
+            self.publish(round, &missing, report).await?;
         }
         if !self.done.keeps_slots {
-            let names = Vec::from_iter(upgrade.slots().map(|(_, slot)| slot));
+            let spare = upgrade.spare(round.side).into_iter().flat_map(Spare::names);
+            let names = Vec::from_iter(upgrade.slots().map(|(_, slot)| slot).chain(spare));
             self.keep_slots(&names).await?;
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
+        }
+        if missing.is_empty() {
+            self.keep_spare(round, true).await?;
         }
         if !is_active {
             self.store.delete_outdated_view(round.stored).await?;
@@ -322,12 +342,12 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    /// Disables the subscriptions of the active cluster. If a slot is `missing` there, changes are lost, so the upgrade
-    /// is broken.
+    /// Disables the subscriptions of the active cluster. If a slot is `missing` there, and no spare one can replace it,
+    /// changes are lost, so the upgrade is broken.
     async fn publish(
         &self,
         round: &Round<'_>,
-        missing: Option<&(&str, String)>,
+        missing: &[(&str, String)],
         report: &mut Report,
     ) -> Result<(), KeepError> {
         let Round { sql, stored, upgrade, side } = *round;
@@ -337,10 +357,13 @@ impl<'a> Keeper<'a> {
         }
         report.is_subscribed = subscriptions.iter().any(|it| it.is_enabled || it.worker.is_some());
         let Some((database, slot)) =
-            missing.filter(|_| upgrade.start.is_some() && upgrade.broken.is_none())
+            missing.first().filter(|_| upgrade.start.is_some() && upgrade.broken.is_none())
         else {
             return Ok(());
         };
+        if self.restore_slots(round, missing).await? {
+            return Ok(());
+        }
         let why = format!(
             "the {side} cluster has lost the slot {slot} of database {database}, by a failover or because it kept more \
              WAL than max_slot_wal_keep_size"

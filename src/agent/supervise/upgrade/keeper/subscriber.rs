@@ -21,7 +21,7 @@ use crate::{
 /// How often the log of Postgres is read while a subscription fails.
 const LOG: Duration = Duration::from_secs(2);
 /// How often idle slots are advanced. Each time Postgres reads up to half a minute of WAL again.
-const ADVANCE: Duration = Duration::from_secs(10);
+pub(super) const ADVANCE: Duration = Duration::from_secs(10);
 
 impl Keeper<'_> {
     /// Enables the subscriptions of the passive cluster, once the other direction has ended. Otherwise changes would
