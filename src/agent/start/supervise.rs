@@ -2,7 +2,10 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -62,7 +65,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         log.clone(),
     );
     let metrics = count(&mut daemon, &latest);
-    take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
+    let fronts_both =
+        take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
     let (own, shared) = (Arc::clone(&postgres), Arc::clone(&store));
     let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, shared, log.clone()));
     let (stop, primary) = (daemon.stop.clone(), publisher.primary());
@@ -81,6 +85,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         port: config.postgres.port,
         postgres: Arc::clone(&postgres),
         store: Arc::clone(&store),
+        fronts_both,
         turn: Mutex::default(),
         monitored: daemon.monitored(&metrics),
         metrics,
@@ -136,7 +141,7 @@ async fn take_part_in_upgrades(
     (postgres, manager): (&Arc<Postgres>, &Arc<dyn ClusterManager>),
     latest: &watch::Receiver<Arc<Latest>>,
     metrics: &Metrics,
-) {
+) -> Arc<AtomicBool> {
     let upgrades = Upgrades {
         node: daemon.identity.name.clone(),
         port: config.postgres.port,
@@ -146,10 +151,13 @@ async fn take_part_in_upgrades(
         latest: latest.clone(),
         gauges: Gauges::new(metrics),
         has_heard: false.into(),
+        fronts_both: Arc::default(),
         log: daemon.log.clone(),
     };
     upgrades.begin().await;
+    let fronts_both = Arc::clone(&upgrades.fronts_both);
     daemon.spawn_until_stop("upgrade", upgrades.run());
+    fronts_both
 }
 
 /// The service that lets machines join. `None` unless this machine has the key of the CA.
@@ -309,6 +317,8 @@ struct SupervisePage {
     port: u16,
     postgres: Arc<Postgres>,
     store: Arc<Store>,
+    /// See [`Upgrades::fronts_both`].
+    fronts_both: Arc<AtomicBool>,
     /// Lets requests to `/writable` use one session of Postgres in turn, because anybody may send them.
     turn: Mutex<()>,
     metrics: Metrics,
@@ -319,8 +329,8 @@ struct SupervisePage {
 impl Page for SupervisePage {
     fn metrics(&self, is_healthy: bool) -> String {
         self.monitored.look(is_healthy);
-        let (role, now) = (self.role(), Metrics::default());
-        let help = "1 if /primary answers 200.";
+        let (role, now) = (self.own_role(false), Metrics::default());
+        let help = "1 if this node is the primary that clients use.";
         now.gauge("pgcm_postgres_primary", help).set(i64::from(role == Role::Primary));
         let help = "1 if this node is a standby that follows the primary.";
         now.gauge("pgcm_postgres_standby", help)
@@ -348,7 +358,8 @@ impl Page for SupervisePage {
     fn written_timeline(&self) -> Option<WrittenTimeline> {
         let facts = self.latest.borrow().local.clone().ok().filter(|it| it.writable)?;
         let (system_identifier, timeline) = (facts.system_identifier, facts.timeline);
-        (self.role() == Role::Primary).then_some(WrittenTimeline { system_identifier, timeline })
+        (self.own_role(false) == Role::Primary)
+            .then_some(WrittenTimeline { system_identifier, timeline })
     }
 
     fn fences_in(&self) -> Option<(u16, Duration)> {
@@ -356,13 +367,19 @@ impl Page for SupervisePage {
     }
 
     fn role(&self) -> Role {
-        let latest = self.latest.borrow();
-        let is_closed = self.store.is_passive() || self.unreachable(&latest).is_some();
-        if is_closed { Role::None } else { latest.role(&self.node) }
+        self.own_role(self.fronts_both.load(Relaxed))
     }
 }
 
 impl SupervisePage {
+    /// A node of a passive cluster has a role only if it `may_be_passive`.
+    fn own_role(&self, may_be_passive: bool) -> Role {
+        let latest = self.latest.borrow();
+        let is_closed =
+            (self.store.is_passive() && !may_be_passive) || self.unreachable(&latest).is_some();
+        if is_closed { Role::None } else { latest.role(&self.node) }
+    }
+
     /// The address where clients would connect, if Postgres runs but does not listen there.
     fn unreachable(&self, latest: &Latest) -> Option<SocketAddr> {
         latest.local.as_ref().ok().and_then(|_| self.postgres.unreachable())

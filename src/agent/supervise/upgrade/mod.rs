@@ -52,6 +52,9 @@ pub struct Upgrades {
     pub gauges: Gauges,
     /// Whether etcd has said if this node is in the active or in the passive cluster.
     pub has_heard: AtomicBool,
+    /// Whether this node belongs to the old cluster of `pgcm upgrade start`. Load balancers know only its port, so it answers
+    /// them also while it is passive.
+    pub fronts_both: Arc<AtomicBool>,
     pub log: Logger,
 }
 
@@ -190,6 +193,8 @@ impl Upgrades {
         let is_passive =
             upgrade.is_some_and(|it| it.is_passive(identifier, place, stored.active.as_ref()));
         self.has_heard.store(true, Relaxed);
+        let old = stored.open_rollout().map(|it| &*it.old);
+        self.fronts_both.store(old.is_some() && old == identifier, Relaxed);
         self.take_role(is_passive);
         let running = upgrade.filter(|it| !it.has_ended());
         self.gauges.running.set(running.is_some().into());
