@@ -81,7 +81,9 @@ fn words(status: StatusCode, answer: &str) -> String {
         StatusCode::FORBIDDEN => "; add this machine to restapi.allowlist of Patroni",
         _ => "",
     };
-    format!("{}{remedy}", one_line(answer))
+    // Python's server answers an error with a whole page.
+    let message = answer.split_once("<p>Message: ").and_then(|(_, it)| it.split_once("</p>"));
+    format!("{}{remedy}", one_line(message.map_or(answer, |(words, _)| words)))
 }
 
 /// The API of one member.
