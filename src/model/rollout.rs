@@ -123,6 +123,8 @@ pub enum Task {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Admission {
+    /// The node that asks. Only a node may, because its user of Postgres is a superuser already.
+    pub by: String,
     pub version: u32,
     pub port: u16,
     pub password: Password,
@@ -249,7 +251,7 @@ mod tests {
     #[test]
     fn a_task_takes_nothing_but_numbers_and_a_plain_password() {
         let with = |key: &str, value| {
-            let mut admission = json!({"version": 17, "port": 5433, "password": "0123456789abcdef",
+            let mut admission = json!({"by": "a", "version": 17, "port": 5433, "password": "0123456789abcdef",
                 "needs_logical": true, "limits": {"max_wal_senders": 12}});
             admission[key] = value;
             serde_json::from_value::<Task>(json!({"admit": admission}))

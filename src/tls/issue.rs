@@ -10,7 +10,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SubjectPublicKeyInfo, date_time_ymd,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
+use tokio_rustls::rustls::{
+    client::verify_server_name,
+    pki_types::{CertificateDer, ServerName, pem::PemObject},
+    server::ParsedCertificate,
+};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::source::sha256;
@@ -90,6 +94,14 @@ pub fn certified(host: &str) -> String {
     } else {
         format!("{}.invalid", &sha256(host)[..48])
     }
+}
+
+/// Whether a `certificate` has the name of `host`. It does not ask who has signed it.
+pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let parts = ParsedCertificate::try_from(certificate)
+        .ok()
+        .zip(ServerName::try_from(certified(host)).ok());
+    parts.is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
 }
 
 /// Creates a CA.

@@ -10,7 +10,7 @@ use tonic::{
     transport::server::{TcpConnectInfo, TlsConnectInfo},
 };
 
-use crate::agent::authority;
+use crate::{agent::authority, tls::issue::is_for};
 
 /// The path of the gRPC health service, which clients may call without a certificate.
 const OPEN: &str = "/grpc.health.v1.Health/";
@@ -27,4 +27,9 @@ pub(super) async fn admit(State(signs): State<bool>, request: Request, next: Nex
     }
     let words = "show a certificate that the cluster's CA signed (see `pgcm create-certificate`)";
     Status::unauthenticated(words).into_http()
+}
+
+/// Whether the client of a `request` has shown the certificate of this `host`.
+pub(super) fn is_from<T>(request: &tonic::Request<T>, host: &str) -> bool {
+    request.peer_certs().is_some_and(|chain| chain.first().is_some_and(|it| is_for(it, host)))
 }

@@ -10,7 +10,8 @@ use tokio::{
 use tonic::{Response, Status};
 
 use crate::{
-    model::rollout::{Answer, Request, SOCKET},
+    agent::server::caller::is_from,
+    model::rollout::{Admission, Answer, Order, Request, SOCKET, Task},
     rpc::pb,
 };
 
@@ -40,8 +41,15 @@ impl pb::upgrade_server::Upgrade for Tasks {
         request: tonic::Request<pb::TaskRequest>,
     ) -> Result<Response<pb::TaskResponse>, Status> {
         // The error could quote the password.
-        let order = serde_json::from_str(&request.into_inner().order)
+        let order: Order = serde_json::from_str(&request.get_ref().order)
             .map_err(|_| Status::invalid_argument("this pgcm knows no such task; update it"))?;
+        if let Task::Admit(Admission { by, .. }) = &order.task
+            && !is_from(&request, by)
+        {
+            return Err(Status::permission_denied(format!(
+                "the caller's certificate is not that of {by}"
+            )));
+        }
         let request = Request { config_file: self.config_file.clone(), order };
         let answer = match timeout(LIMIT, pass_on(&request)).await {
             Ok(Ok(answer)) if !answer.is_empty() => answer,

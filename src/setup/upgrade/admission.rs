@@ -11,7 +11,7 @@ use postgres_protocol::password::scram_sha_256;
 use crate::{
     machine::{changes::NewFile, edit::Editable},
     manager::{
-        ManagerError, profile,
+        ManagerError,
         upgrade::{RULE_MARK, Waiting, until},
     },
     model::rollout::{Admission, Task},
@@ -91,8 +91,8 @@ impl Node {
         NewFile::secret(self.host.place.upgrade_password(), format!("{password}\n"))
             .write(&self.host.user)
             .await?;
-        let nodes = profile::of(self.host.config.manager).setup().nodes(&self.host.config).await?;
-        let rules = rules(nodes.into_iter().flat_map(|it| it.addresses).collect());
+        let rules =
+            rules(self.host.nodes().await?.into_iter().flat_map(|it| it.addresses).collect());
         let (mut settings, known) =
             (admission.settings(), sql.rows("SELECT name, setting FROM pg_settings").await?);
         // No task lowers a limit.

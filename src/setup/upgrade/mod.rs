@@ -28,10 +28,14 @@ use crate::{
     manager::{
         ManagerError, profile,
         setup::USER,
-        upgrade::{Phase, STATE, SecondCluster, Site, Waiting, layout::Layout},
+        upgrade::{
+            Phase, STATE, SecondCluster, Site, Waiting,
+            layout::{Layout, Time},
+        },
     },
     model::{
-        rollout::{Answer, Order, Request, Task},
+        invitation,
+        rollout::{Admission, Answer, Order, Request, Task},
         upgrade::{Side, State},
     },
     wiring,
@@ -48,6 +52,8 @@ enum TaskError {
     NoRecord(PathBuf),
     #[error("this node is at another point of the upgrade ({0:?}); see: pgcm upgrade status")]
     Order(Phase),
+    #[error("{0} is no node of this cluster; run `pgcm upgrade start` on one")]
+    Stranger(String),
     #[error("clients use the {0} cluster, so pgcm does not stop it")]
     InUse(Side),
 }
@@ -129,6 +135,10 @@ impl Host {
             .map_err(|_| Waiting("an earlier task is at work".to_owned()).into())
     }
 
+    async fn nodes(&self) -> Result<Vec<invitation::Node>, ManagerError> {
+        profile::of(self.config.manager).setup().nodes(&self.config).await
+    }
+
     fn record_file(&self) -> PathBuf {
         Path::new(STATE).join(format!("{}.json", self.second.name()))
     }
@@ -140,6 +150,11 @@ impl Host {
     }
 
     async fn carry_out(self, task: Task) -> Result<Answer, ManagerError> {
+        if let Task::Admit(Admission { by, .. }) = &task
+            && !self.nodes().await?.iter().any(|it| it.name == *by)
+        {
+            return Err(TaskError::Stranger(by.clone()).into());
+        }
         let found: Option<Record> = record::read(&self.record_file())?;
         let is_earlier = |it: &Record| it.phase == Phase::Cleaned && it.rollout != self.rollout;
         let kept =

@@ -187,6 +187,7 @@ impl Coordinator<'_> {
         let password =
             self.login.password.as_ref().ok().and_then(|it| Password::try_from(it.clone()).ok());
         let admission = Admission {
+            by: self.node.clone(),
             version: own.version,
             port,
             password: password.ok_or_else(|| {
