@@ -127,6 +127,7 @@ async fn carry_out(
             )
             .await?
         }
+        Step::Finish(sure) if sure.only_unmanaged => coordinator(false).end_unmanaged().await,
         Step::Finish(sure) | Step::Abort(sure) => {
             let kept = if matches!(step, Step::Finish(_)) { Side::New } else { Side::Old };
             upgrade_rollout::end(&coordinator(sure.without_synchronous), kept, sure, args.output)

@@ -87,6 +87,10 @@ pub enum Step {
         #[arg(long)]
         dry_run: bool,
 
+        /// It asks nothing anyway; this lets a script call all steps alike
+        #[arg(long, short, hide = true)]
+        yes: bool,
+
         #[command(flatten)]
         held: Held,
     },
@@ -100,6 +104,10 @@ pub enum Step {
     ///
     /// After `start`, it also removes the new cluster, and undoes all changes to the old one.
     Abort(Sure),
+}
+
+fn major(text: &str) -> Result<u32, String> {
+    text.parse().map_err(|_| "name only the major version, such as 18; pgcm takes the minor release that is installed".to_owned())
 }
 
 impl Step {
@@ -121,7 +129,7 @@ impl Step {
 #[derive(Debug, Args)]
 pub struct Machine {
     /// The new major version; default: the newest one on this machine
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = major)]
     pub to: Option<u32>,
 
     /// Data directory of the new cluster; default: /var/lib/postgresql/VERSION/main, or /var/lib/pgsql/VERSION/data
@@ -159,7 +167,7 @@ pub struct Held {
 #[derive(Debug, Args)]
 pub struct Start {
     /// The new major version; default: the newest one on this machine
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = major)]
     pub to: Option<u32>,
 
     /// The port of the new cluster until `finish`; default: the next free one
@@ -187,6 +195,10 @@ pub struct Sure {
     /// Delete the data of the cluster that is given up; also after the upgrade has ended
     #[arg(long)]
     pub delete_data: bool,
+
+    /// For the timer of a node: only complete the part of `finish` in which the cluster manager does not act
+    #[arg(long, hide = true)]
+    pub only_unmanaged: bool,
 
     /// Restart a synchronous standby although no other one can take its role
     #[arg(long)]

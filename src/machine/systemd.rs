@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::machine::MachineError;
 
 /// A daemon may take 30 s to stop.
-const LIMIT: Duration = Duration::from_secs(120);
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn systemctl(args: &[&str]) -> Result<(), MachineError> {
     run(Call::new("systemctl", args, LIMIT), args.join(" ")).await
@@ -25,6 +25,27 @@ pub(crate) async fn systemctl(args: &[&str]) -> Result<(), MachineError> {
 pub(crate) async fn run(call: Call, command: String) -> Result<(), MachineError> {
     let ended = Processes.run(call).await?;
     ended.or_error(|_, reason| MachineError::Systemd { command, reason }).map(drop)
+}
+
+/// Lets systemd run a `command` in a unit that has no file, with these `options` of `systemd-run`. It outlasts this process.
+pub(crate) async fn detach(
+    options: &[&str],
+    command: &[&str],
+    limit: Duration,
+) -> Result<(), MachineError> {
+    let args = [&["--quiet"], options, &["--"], command].concat();
+    run(Call::new("systemd-run", &args, limit), format!("start {}", command.first().unwrap_or(&"")))
+        .await
+}
+
+/// Whether `unit` starts at boot.
+pub(crate) async fn is_enabled(unit: &str) -> Result<bool, MachineError> {
+    Ok(property(unit, "UnitFileState").await? == "enabled")
+}
+
+/// Stops `unit`, also for the next boot.
+pub(crate) async fn disable(unit: &str) -> Result<(), MachineError> {
+    systemctl(&["disable", "--no-reload", "--now", unit]).await
 }
 
 /// The lines `NAME=VALUE` for these `properties` of `unit`.

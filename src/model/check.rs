@@ -261,8 +261,6 @@ catalogue! {
     UpgradeArchive "upgrade-archive" UpgradeOverridable,
     /// Refuses: a setting that can change what statements do differs between the clusters. Warns of other settings.
     UpgradeConfiguration "upgrade-configuration" UpgradeOverridable,
-    /// Refuses: a floating address, or an HAProxy that confd configures, leads nowhere during a part of `finish`.
-    UpgradeDetours "upgrade-detours" UpgradeOverridable,
     /// Refuses: a foreign server or dblink may connect to this cluster, and would not follow a switch.
     UpgradeConnections "upgrade-connections" UpgradeOverridable,
     /// Refuses: an object was changed in both clusters, and their versions print it differently.

@@ -32,13 +32,18 @@ pub enum Stage {
 }
 
 impl Stage {
+    /// Whether the cluster manager may be kept from acting.
+    pub fn is_unmanaged(self) -> bool {
+        (Self::Retiring..=Self::Adopting).contains(&self)
+    }
+
     /// The subcommand of `pgcm upgrade` that goes on from here, and what that is doing.
     pub fn work(self) -> Option<(&'static str, &'static str)> {
         Some(match self {
             Self::Admitting => ("start", "getting the old cluster ready, and copying it"),
             Self::Building => ("start", "starting the new cluster and its standbys"),
             Self::Connecting => ("start", "catching up, and comparing all rows"),
-            Self::Retiring => ("finish", "stopping the old cluster"),
+            Self::Retiring => ("finish", "stopping the old cluster, with no automatic failover"),
             Self::Holding | Self::Adopting => (
                 "finish",
                 "giving the new cluster the names of the old one, with no automatic failover",
@@ -98,9 +103,10 @@ pub enum Task {
     Launch,
     /// Stops the old cluster.
     Retire,
-    /// Frees the names of the old cluster, and does [`Task::Pause`].
+    /// Frees the names of the old cluster.
     Hold,
-    /// Keeps the cluster manager from acting.
+    /// Keeps the cluster manager from acting, and the programs that follow it. If no command goes on from here, the node
+    /// does.
     Pause,
     /// Gives the new cluster the names, units and files of the old one.
     Adopt,
@@ -108,7 +114,7 @@ pub enum Task {
     Rename,
     /// Tells supervise the new names.
     Watch,
-    /// Lets the cluster manager act again.
+    /// Undoes [`Task::Pause`].
     Release,
     /// Undoes [`Task::Admit`]. `wal_level` stays if it `keeps_logical`, for a slot that somebody has made since.
     Revoke { keeps_logical: bool },
@@ -238,8 +244,6 @@ pub struct Survey {
     /// For people: what `start` does here, and what `finish` does.
     pub plan: Vec<String>,
     pub warnings: Vec<String>,
-    /// What leads clients to the primary, and does not during a part of `finish`.
-    pub fronts: Vec<String>,
 }
 
 #[cfg(test)]

@@ -9,12 +9,12 @@ use crate::manager::patroni::yaml;
 /// vip-manager can ask the REST API instead of the store.
 const PAGES: [&str; 4] = ["/leader", "/primary", "/master", "/read-write"];
 
-/// Those of the cluster `scope`.
-pub(super) fn addresses(scope: &str) -> Vec<IpAddr> {
+/// The ID and the address of each vip-manager of the cluster `scope`.
+pub(super) fn of(scope: &str) -> Vec<(u32, IpAddr)> {
     let all = running::of("vip-manager").into_iter().filter(|it| it.uid < FIRST_PERSON);
     let of = |process: running::Running| {
         let read = |path: &str| files::read_commented(&process.path(path)).ok();
-        address(&process.args, &proc::environment(process.pid), read, scope)
+        Some((process.pid, address(&process.args, &proc::environment(process.pid), read, scope)?))
     };
     all.filter_map(of).collect()
 }

@@ -6,7 +6,7 @@ use pgcm_system::files;
 use serde::{Deserialize, Serialize};
 
 /// The settings in which Debian names a cluster, as in `postgresql-17-main.log`.
-const NAMING: [&str; 4] = ["cluster_name", "external_pid_file", "log_filename", "pgpass"];
+const NAMING: [&str; 3] = ["cluster_name", "external_pid_file", "log_filename"];
 
 /// A directory of the old cluster, and its counterpart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +75,8 @@ pub struct Layout {
     pub data: Directory,
     /// `None` if the configuration is in the data directory.
     pub config: Option<Directory>,
+    /// `None` if the WAL is in the data directory. It is never swapped.
+    pub wal: Option<Directory>,
     pub programs: Directory,
     /// The usual port of Postgres.
     pub port: u16,
@@ -117,7 +119,7 @@ impl Layout {
 
     /// The old cluster's `value` of the setting `name`, as the new cluster needs it at this `time`.
     pub fn rewritten(&self, name: &str, value: &str, time: Time) -> String {
-        let all = self.directories().chain([&self.programs]);
+        let all = self.directories().chain([&self.programs]).chain(&self.wal);
         let value = all.fold(value.to_owned(), |text, it| with_path(&text, &it.old, it.at(time)));
         let cluster = self.data.old.file_name().unwrap_or_default().to_string_lossy();
         let renamed = |text: String, between| {

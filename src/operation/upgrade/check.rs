@@ -143,8 +143,7 @@ impl Upgrader {
         self.add(other_libc(&collations).await);
         let machine =
             Machine::find(machine_options, sql.version).await.map_err(|it| self.refusal(it))?;
-        let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn";
-        self.add(machine.room(sql.value(size).await?));
+        self.add(machine.room(sql.size_bytes().await?));
         self.add(machine.unwritable_parent().await);
         self.add(machine.lacks(&extensions).await);
         Ok(Examined { asked, sql, machine, databases, extensions })
@@ -270,8 +269,7 @@ impl Upgrader {
             SurveySource::Node(node) => self.login.open(node, database, COMMAND).await,
             SurveySource::Local => {
                 let local = &self.login.local;
-                let socket = local.socket_dir.join(format!(".s.PGSQL.{}", local.port));
-                self.login.local(&socket, &local.user, database).await
+                self.login.own_in(&local.socket_dir, local.port, database).await
             }
         }
     }

@@ -113,12 +113,12 @@ impl Login {
 
     /// A session of supervise's role on the Postgres of this machine that has its socket for `port` in `directory`.
     pub(crate) async fn own(&self, directory: &Path, port: u16) -> Answer<Sql> {
-        self.local(
-            &directory.join(format!(".s.PGSQL.{port}")),
-            &self.local.user,
-            &self.local.database,
-        )
-        .await
+        self.own_in(directory, port, &self.local.database).await
+    }
+
+    /// The same in another `database`.
+    pub(super) async fn own_in(&self, directory: &Path, port: u16, database: &str) -> Answer<Sql> {
+        self.local(&directory.join(format!(".s.PGSQL.{port}")), &self.local.user, database).await
     }
 
     /// How a subscription finds `database` on whichever node of `view` is the primary.

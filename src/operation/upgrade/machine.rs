@@ -61,6 +61,11 @@ pub(crate) fn work_directory(data: &Path) -> PathBuf {
     files::beside(data, ".pgcm-upgrade")
 }
 
+/// The nearest directory above `path` that exists.
+pub(crate) fn parent(path: &Path) -> &Path {
+    path.ancestors().skip(1).find(|it| it.exists()).unwrap_or(path)
+}
+
 /// The extensions of the Postgres whose programs are in `bindir`. `None` without `pg_config`.
 pub(crate) async fn extensions(bindir: &Path) -> Option<BTreeSet<String>> {
     let shared = said(&bindir.join("pg_config"), "--sharedir").await?;
@@ -160,7 +165,7 @@ impl Machine {
 
     /// The nearest directory above the new data directory that exists.
     pub(super) fn parent(&self) -> &Path {
-        self.data.ancestors().skip(1).find(|it| it.exists()).unwrap_or(&self.data)
+        parent(&self.data)
     }
 
     /// A refusal if the user of Postgres may not create the new data directory.

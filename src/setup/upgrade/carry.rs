@@ -26,19 +26,12 @@ use crate::{
 const LARGEST_BYTES: u64 = 4 << 20;
 const DEEPEST: usize = 4;
 const MAIN: &str = "postgresql.conf";
+const ALTERED: &str = "postgresql.auto.conf";
 const RULES: [&str; 2] = ["pg_hba.conf", "pg_ident.conf"];
 
 /// Whether Postgres, a cluster manager or pgcm has put `name` into a data directory.
 fn is_generated(name: &str) -> bool {
-    let whole = [
-        "PG_VERSION",
-        "base",
-        "current_logfiles",
-        "global",
-        "log",
-        "lost+found",
-        "postgresql.auto.conf",
-    ];
+    let whole = ["PG_VERSION", "base", "current_logfiles", "global", "log", "lost+found", ALTERED];
     let starts = [".", "backup_", "core", "pg_", "pgcm", "postmaster.", "tablespace_map"];
     let ends = [".backup", ".json", ".log", ".signal"];
     let matches = whole.contains(&name)
@@ -65,6 +58,23 @@ fn listed(top: &Path, is_data: bool) -> Vec<PathBuf> {
     all
 }
 
+/// The `text` of a file with settings of the old cluster, for the new one.
+async fn converted(text: &str, layout: &Layout) -> String {
+    let mut unknown = Vec::new();
+    for Line { name, value, .. } in
+        text.lines().filter_map(Line::parse).filter(|it| !it.is_include())
+    {
+        // A line that the old version refuses too is no setting, and this file may be none of Postgres.
+        let line = line(&name, &value);
+        if !accepts(&layout.programs.interim, &line).await
+            && accepts(&layout.programs.old, &line).await
+        {
+            unknown.push(name);
+        }
+    }
+    settings_file::for_new_cluster(text, layout, &unknown)
+}
+
 /// Copies one file or link of the old cluster, or creates one directory.
 async fn copy(from: &Path, to: &Path, layout: &Layout) -> Result<(), ManagerError> {
     // A link to settings becomes a file, because the clusters cannot share them.
@@ -84,19 +94,7 @@ async fn copy(from: &Path, to: &Path, layout: &Layout) -> Result<(), ManagerErro
     }
     let mut content = files::read_bytes(from)?;
     if has_settings(from) {
-        let (text, mut unknown) = (String::from_utf8_lossy(&content), Vec::new());
-        for Line { name, value, .. } in
-            text.lines().filter_map(Line::parse).filter(|it| !it.is_include())
-        {
-            // A line that the old version refuses too is no setting, and this file may be none of Postgres.
-            let line = line(&name, &value);
-            if !accepts(&layout.programs.interim, &line).await
-                && accepts(&layout.programs.old, &line).await
-            {
-                unknown.push(name);
-            }
-        }
-        content = settings_file::for_new_cluster(&text, layout, &unknown).into_bytes();
+        content = converted(&String::from_utf8_lossy(&content), layout).await.into_bytes();
     }
     Ok(files::replace_with_mode(to, content, Owner::Writer, Some(mode))?)
 }
@@ -108,8 +106,7 @@ pub(super) fn edit_settings(
 ) -> Result<(), ManagerError> {
     for directory in layout.directories() {
         let (top, is_data) = (&directory.interim, *directory == layout.data);
-        let names =
-            listed(top, is_data).into_iter().chain(is_data.then(|| "postgresql.auto.conf".into()));
+        let names = listed(top, is_data).into_iter().chain(is_data.then(|| ALTERED.into()));
         for path in names.map(|it| top.join(it)).filter(|it| has_settings(it) && it.is_file()) {
             let old = files::read_commented(&path)?;
             if change(&old) != old {
@@ -158,9 +155,39 @@ impl Node {
         };
         if !self.record.has_carried {
             self.site().as_user(carry).await?;
+            if !self.host.is_first {
+                self.carry_altered(Time::Interim).await?;
+            }
             self.record.has_carried = true;
         }
         self.save()
+    }
+
+    /// Adds what `ALTER SYSTEM` has set on this node of the old cluster. The new one begins with the values of the old primary,
+    /// and its own primary keeps them for as long as it is one, so that clients see no change.
+    pub(super) async fn carry_altered(&self, time: Time) -> Result<(), ManagerError> {
+        let layout = &self.record.layout;
+        let old = if time == Time::Final {
+            layout.data.retired(layout.from)
+        } else {
+            layout.data.old.clone()
+        };
+        let carry = async {
+            let (own, file) = (
+                files::read_commented(&old.join(ALTERED)).unwrap_or_default(),
+                layout.data.at(time).join(ALTERED),
+            );
+            let own = converted(&own, layout).await;
+            let own = if time == Time::Final { layout.unswapped(&own) } else { own };
+            let text = files::read_commented(&file)?;
+            let is_ours = |name: &str| self.record.altered.contains_key(name);
+            Ok::<_, ManagerError>(files::replace(
+                &file,
+                settings_file::merged(&text, &own, is_ours),
+                Owner::Writer,
+            )?)
+        };
+        self.site().as_user(carry).await
     }
 }
 

@@ -1,14 +1,15 @@
 //! Creates, renames and deletes the directories of an upgrade.
 
 use std::{
-    fs,
-    os::unix::fs::symlink,
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::{DirBuilderExt, symlink},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use pgcm_postgres::pid_file::PidFile;
-use pgcm_system::{clock, command::Call, files, proc, root::make_directory_for};
+use pgcm_system::{clock, files, proc, root::make_directory_for};
 
 use crate::{
     machine::{MachineError, systemd},
@@ -89,21 +90,10 @@ pub(super) async fn revive(site: &Site<'_>, may_lead: bool) -> Result<(), Manage
         (format!("--uid={}", site.user.name), site.layout.programs.interim.join("pg_ctl"));
     let last = site.as_user(async { files::read(&data.join("postmaster.opts")) }).await?;
     let options = last.trim_end().split_once(' ').map_or("", |(_, options)| options);
-    let unit =
-        ["--quiet", "--collect", "--service-type=forking", "--property=TimeoutSec=infinity", &user];
-    let args = [
-        &*program.to_string_lossy(),
-        "start",
-        "-D",
-        &data.to_string_lossy(),
-        "-t",
-        "600",
-        "-o",
-        options,
-    ]
-    .map(str::to_owned);
-    let args = Vec::from_iter(unit.into_iter().chain(args.iter().map(String::as_str)));
-    Ok(systemd::run(Call::new("systemd-run", &args, 2 * STOP), "start Postgres".to_owned()).await?)
+    let unit = ["--collect", "--service-type=forking", "--property=TimeoutSec=infinity", &user];
+    let (program, data) = (program.to_string_lossy(), data.to_string_lossy());
+    let command = [&program, "start", "-D", &data, "-t", "600", "-o", options];
+    Ok(systemd::detach(&unit, &command, 2 * STOP).await?)
 }
 
 /// Stops the temporary servers that a killed `start` has left.
@@ -121,6 +111,39 @@ pub(super) async fn stop_copies(site: &Site<'_>) -> Result<(), ManagerError> {
 
 fn rename(from: &Path, to: &Path) -> Result<(), MachineError> {
     fs::rename(from, to).map_err(MachineError::change(from))
+}
+
+/// Moves the WAL of the stopped new cluster to a directory of its own, if the old one has such a directory.
+pub(super) fn move_wal(layout: &Layout) -> Result<(), ManagerError> {
+    let (data, link) = (&layout.data.interim, layout.data.interim.join("pg_wal"));
+    let (Some(Directory { interim, .. }), copied) = (&layout.wal, files::beside(&link, ".copied"))
+    else {
+        return Ok(());
+    };
+    if !link.is_symlink() && !runs(data) {
+        if link.exists() {
+            remove(interim)?;
+            copy_tree(&link, interim).map_err(MachineError::change(interim))?;
+            rename(&link, &copied)?;
+        }
+        symlink(interim, &link).map_err(MachineError::change(&link))?;
+    }
+    remove(&copied)
+}
+
+/// Copies a directory that only its owner may read, and waits for the disk.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if source.is_dir() {
+            copy_tree(&source, &target)?;
+        } else {
+            fs::copy(source, &target).and_then(|_| File::open(target)?.sync_all())?;
+        }
+    }
+    File::open(to)?.sync_all()
 }
 
 /// Gives the running new cluster those paths of the old one that name no version. Links keep its own paths valid.
@@ -164,6 +187,25 @@ pub(super) async fn delete(site: &Site<'_>, directories: &[PathBuf]) -> Result<(
     site.as_user(async { directories.iter().try_for_each(delete) }).await
 }
 
+/// Frees the places of the new cluster's data and WAL, unless it `is_deleted` anyway. Returns where they are now.
+fn put_aside(layout: &Layout, is_deleted: bool) -> Result<Vec<PathBuf>, MachineError> {
+    let (end, mut all) = (format!(".aborted-{}", clock::unix_ms() / 1000), Vec::new());
+    for Directory { interim, .. } in [&layout.data].into_iter().chain(&layout.wal) {
+        let aside = Some(files::beside(interim, &end)).filter(|_| !is_deleted && interim.exists());
+        aside.iter().try_for_each(|it| rename(interim, it))?;
+        all.push(aside.unwrap_or_else(|| interim.clone()));
+    }
+    if let [data, wal] = &all[..]
+        && let link = data.join("pg_wal")
+        && link.is_symlink()
+    {
+        files::remove(&link)
+            .and_then(|()| symlink(wal, &link))
+            .map_err(MachineError::change(&link))?;
+    }
+    Ok(all)
+}
+
 /// Takes the cluster that was given up out of the way, or `deletes` it. Returns the directories that are left of it.
 pub(super) async fn give_up(site: &Site<'_>, deletes: bool) -> Result<Vec<PathBuf>, ManagerError> {
     let layout = site.layout;
@@ -172,12 +214,7 @@ pub(super) async fn give_up(site: &Site<'_>, deletes: bool) -> Result<Vec<PathBu
     let set_aside = async {
         if site.phase == Phase::Discarded {
             gone.extend(layout.config.iter().map(|it| it.interim.clone()));
-            let data = &layout.data.interim;
-            if deletes || !data.exists() {
-                return Ok(vec![data.clone()]);
-            }
-            let aside = files::beside(data, &format!(".aborted-{}", clock::unix_ms() / 1000));
-            return rename(data, &aside).map(|()| vec![aside]);
+            return put_aside(layout, deletes);
         }
         // The configuration of an archiver may name the directory as it was called.
         let has_archive = !archive::wanted(layout.data.last()).is_empty();
@@ -193,7 +230,7 @@ pub(super) async fn give_up(site: &Site<'_>, deletes: bool) -> Result<Vec<PathBu
         let main = layout.config.iter().map(|it| it.retired(layout.from).join("postgresql.conf"));
         main.filter(|it| it.exists())
             .try_for_each(|it| rename(&it, &files::beside(&it, ".upgraded")))?;
-        Ok(layout.directories().map(|it| it.retired(layout.from)).collect())
+        Ok(layout.directories().chain(&layout.wal).map(|it| it.retired(layout.from)).collect())
     };
     let mut left: Vec<PathBuf> = site.as_user(set_aside).await?;
     gone.extend(left.extract_if(.., |it| deletes || !it.exists()));
@@ -203,6 +240,30 @@ pub(super) async fn give_up(site: &Site<'_>, deletes: bool) -> Result<Vec<PathBu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_wal_moves_from_each_point_and_follows_an_aborted_cluster() {
+        for is_copied in [false, true] {
+            let top = tempfile::tempdir().unwrap();
+            let [data, wal] = ["data", "wal"].map(|it| Directory::beside(&top.path().join(it), 17));
+            let mut places =
+                vec![data.interim.join(if is_copied { "pg_wal.copied" } else { "pg_wal" })];
+            places.extend(is_copied.then(|| wal.interim.clone()));
+            for place in places {
+                fs::create_dir_all(place.join("archive_status")).unwrap();
+                fs::write(place.join("archive_status/1"), "one").unwrap();
+            }
+            let layout = Layout { data, wal: Some(wal), ..Layout::default() };
+            move_wal(&layout).and_then(|()| move_wal(&layout)).unwrap();
+            let [data, wal] = &put_aside(&layout, false).unwrap()[..] else { panic!() };
+            assert_eq!(fs::read_link(data.join("pg_wal")).unwrap(), *wal);
+            assert_eq!(fs::read_to_string(wal.join("archive_status/1")).unwrap(), "one");
+            assert_eq!(
+                [fs::read_dir(data), fs::read_dir(&top)].map(|it| it.unwrap().count()),
+                [1, 2]
+            );
+        }
+    }
 
     #[test]
     fn a_swap_can_be_repeated_from_each_point() {

@@ -195,7 +195,7 @@ fn phases(task: &Task) -> (&'static [Phase], Option<Phase>) {
         Task::Discard => (&[Admitted, Configured, Discarded], Some(Discarded)),
         Task::Retire => (&[Configured, Retired], Some(Retired)),
         Task::Hold => (&[Retired], None),
-        Task::Pause => (&[Retired, Adopted], None),
+        Task::Pause => (&[Configured, Retired, Adopted], None),
         Task::Adopt => (&[Retired, Adopted], Some(Adopted)),
         Task::Rename | Task::Release => (&[Adopted], None),
         Task::Watch | Task::Return => (&[Adopted, Returned], None),
@@ -226,9 +226,9 @@ impl Node {
         let version = Some(self.record.layout.to);
         let upgrade = upgrade.filter(|it| it.new.as_ref().map(|it| it.version) == version);
         match (task, upgrade.map(|it| it.state)) {
-            (Task::Retire, Some(State::Finished))
+            (Task::Retire | Task::Pause, Some(State::Finished))
             | (Task::Discard, None | Some(State::Aborted)) => Ok(()),
-            (Task::Retire, _) => Err(TaskError::InUse(Side::Old).into()),
+            (Task::Retire | Task::Pause, _) => Err(TaskError::InUse(Side::Old).into()),
             _ => Err(TaskError::InUse(Side::New).into()),
         }
     }
@@ -238,7 +238,9 @@ impl Node {
         if !allowed.contains(&self.record.phase) {
             return Err(TaskError::Order(self.record.phase).into());
         }
-        if matches!(task, Task::Retire | Task::Discard) && next != Some(self.record.phase) {
+        if matches!(task, Task::Pause | Task::Retire | Task::Discard)
+            && self.record.phase <= Phase::Configured
+        {
             self.check_unused(task).await?;
         }
         self.record.phase = next.unwrap_or(self.record.phase);
@@ -248,8 +250,18 @@ impl Node {
             Task::Configure => self.configure().await,
             Task::Launch => {
                 self.carry_from_data().await?;
+                self.site().as_user(async { directories::move_wal(&self.record.layout) }).await?;
                 self.manager(task).await?;
                 Ok(self.record.changes.start_units().await?)
+            }
+            Task::Pause => {
+                self.start_timer().await?;
+                self.manager(task).await
+            }
+            Task::Release => {
+                self.manager(task).await?;
+                self.stop_timer().await;
+                Ok(())
             }
             Task::Retire => self.retire().await,
             Task::Adopt => self.adopt().await,
@@ -258,12 +270,9 @@ impl Node {
             Task::Return => self.return_port().await,
             Task::Discard => self.discard().await,
             Task::Clean { deletes } => self.clean(*deletes).await,
-            Task::Survey { .. }
-            | Task::Copy
-            | Task::Hold
-            | Task::Pause
-            | Task::Rename
-            | Task::Release => self.manager(task).await,
+            Task::Survey { .. } | Task::Copy | Task::Hold | Task::Rename => {
+                self.manager(task).await
+            }
         }
     }
 
@@ -299,6 +308,9 @@ impl Node {
 
     /// It does not wait for the caller between its parts, because this node has no working supervise there.
     async fn return_port(&mut self) -> Result<(), ManagerError> {
+        if self.host.is_first && self.record.phase == Phase::Adopted {
+            self.carry_altered(Time::Final).await?;
+        }
         let poller = Poller::new(RESTART, Duration::from_secs(1));
         while let Err(error) = self.manager(&Task::Return).await {
             if !error.is::<Waiting>() || !poller.again().await {

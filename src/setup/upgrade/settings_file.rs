@@ -88,6 +88,18 @@ pub(super) fn for_new_cluster(text: &str, layout: &Layout, unknown: &[String]) -
     })
 }
 
+/// The `text` with the values that `own` sets, except the port, those of the archive, and those that it `skips`.
+pub(super) fn merged(text: &str, own: &str, skips: impl Fn(&str) -> bool) -> String {
+    let is_wanted = |Line { name, .. }: &Line<'_>| {
+        name != "port" && !archive::NAMES.contains(&&**name) && !skips(name)
+    };
+    let own = Vec::from_iter(own.lines().filter_map(Line::parse).filter(is_wanted));
+    let stays =
+        |line: &&str| Line::parse(line).is_none_or(|it| own.iter().all(|new| new.name != it.name));
+    let added = own.iter().map(|it| settings::line(&it.name, &it.value));
+    text.lines().filter(stays).map(|it| format!("{it}\n")).chain(added).collect()
+}
+
 /// The `text` with the directories of the new cluster in place of the old ones.
 pub(super) fn with_new_paths(text: &str, layout: &Layout) -> String {
     changed(text, |it| Some(layout.rewritten("", &it.value, Time::Interim)))
@@ -106,6 +118,15 @@ pub(super) fn at_usual_port(text: &str, layout: &Layout) -> String {
 mod tests {
     use super::*;
     use crate::manager::upgrade::layout::tests::debian;
+
+    #[test]
+    fn the_values_of_a_node_win_over_those_of_the_primary() {
+        let text = "# altered\nwork_mem = '1MB'\njit = 'off'\narchive_command = 'new'";
+        let own = "Work_mem = '2MB'\narchive_command = 'true'\nwal_level = 'logical'\n# port = 1\n";
+        let once = merged(text, own, |name| name == "wal_level");
+        assert_eq!(once, "# altered\njit = 'off'\narchive_command = 'new'\nwork_mem = '2MB'\n");
+        assert_eq!(merged(&once, own, |name| name == "wal_level"), once);
+    }
 
     #[test]
     fn only_what_must_differ_changes() {

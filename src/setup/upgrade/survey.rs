@@ -9,7 +9,7 @@ use std::{
 
 use nix::unistd::{AccessFlags, access};
 use pgcm_postgres::upgrade::{Sql, survey::capacity};
-use pgcm_system::{disk, printable::from_json, running};
+use pgcm_system::{disk, printable::from_json};
 
 use crate::{
     machine::{changes::Changes, systemd},
@@ -24,7 +24,7 @@ use crate::{
     model::rollout::Survey,
     operation::upgrade::{
         login::Login,
-        machine::{extensions, installed, newer, usual_data},
+        machine::{extensions, installed, newer, parent, usual_data},
     },
     setup::{
         node,
@@ -70,11 +70,6 @@ fn free_port(usual: Option<u16>, size: u16) -> Result<u16, Obstacle> {
     usual.map_or(Ok(0), |usual| free_ports(usual, size).next().ok_or(Obstacle::NoPort(usual)))
 }
 
-/// The nearest directory above `path` that exists.
-fn parent(path: &Path) -> &Path {
-    path.ancestors().skip(1).find(|it| it.exists()).unwrap_or(path)
-}
-
 /// The first of the places for the new version of `old` that this user can create.
 fn counterpart(
     old: &Path,
@@ -100,6 +95,20 @@ fn counterpart(
     let is_empty = fs::read_dir(&place.interim).is_ok_and(|mut it| it.next().is_none());
     let used = Some(place.interim.clone()).filter(|it| it.exists() && !is_empty);
     used.or(aside).map_or(Ok(place.clone()), |path| Err(Obstacle::Occupied(path)))
+}
+
+/// The counterpart of the directory to which `pg_wal` in `data` is a link. `None` if there is no place for one on that disk.
+fn place_of_wal(data: &Path, versions: (u32, u32)) -> Result<Option<Directory>, Obstacle> {
+    let Ok(target) = fs::read_link(data.join("pg_wal")) else { return Ok(None) };
+    let old = if target.is_absolute() {
+        target
+    } else {
+        fs::canonicalize(data.join(&target)).unwrap_or(target)
+    };
+    match counterpart(&PathBuf::from_iter(old.components()), versions, None) {
+        Err(Obstacle::Unwritable(_)) => Ok(None),
+        found => found.map(|it| Some(Directory { is_swapped: false, ..it })),
+    }
 }
 
 /// Fails if a file that pgcm does not copy has a setting in which the clusters must differ.
@@ -150,24 +159,23 @@ impl Host {
         }
         let find = async {
             let data = counterpart(&local.data, (from, to), Some(usual_data(&interim, to)))?;
-            Ok::<_, Obstacle>((
-                data,
-                outside.map(|it| counterpart(&it, (from, to), None)).transpose()?,
-            ))
+            let outside = outside.map(|it| counterpart(&it, (from, to), None)).transpose()?;
+            Ok::<_, Obstacle>((data, outside, place_of_wal(&local.data, (from, to))?))
         };
-        let (data, outside) = self.user.during(find).await??;
+        let (data, outside, wal) = self.user.during(find).await??;
         let unit = local.unit.unwrap_or_default();
         let layout = Layout {
             from,
             to,
             data,
             config: outside,
+            wal,
             programs: Directory { old, interim, is_swapped: false },
             port: config.postgres.port,
             interim_port: free_port(Some(config.postgres.port), 1)?,
             api_port: free_port(self.manager.api_port(config), 1)?,
             cluster: local.cluster,
-            is_enabled: systemd::property(&unit, "UnitFileState").await? == "enabled",
+            is_enabled: systemd::is_enabled(&unit).await?,
             unit,
             file: local.file,
         };
@@ -186,12 +194,15 @@ impl Host {
         })
     }
 
-    /// What finds the primary by the names that both clusters lack during a part of `finish`.
-    async fn fronts(&self) -> Vec<String> {
-        let floating = profile::of(self.config.manager).setup().floating(&self.config).await;
-        let confd =
-            running::of("confd").first().map(|_| "the HAProxy that confd configures".to_owned());
-        floating.iter().map(|it| format!("the floating address {it}")).chain(confd).collect()
+    /// A warning for each address that moves with the primary.
+    async fn floating(&self) -> Vec<String> {
+        let all = profile::of(self.config.manager).setup().floating(&self.config).await;
+        let words = |it| {
+            format!(
+                "the floating address {it} moves up to twice in `finish`, which disconnects its clients as in any failover"
+            )
+        };
+        all.iter().map(words).collect()
     }
 
     /// Describes the upgrade that is `open` here, or else a new one to `version`. An earlier one has `kept` these directories.
@@ -214,9 +225,7 @@ impl Host {
         };
         let (layout, sql) = (&record.layout, self.old_postgres().await?);
         let data = &layout.data.interim;
-        let size: u64 = sql
-            .value("SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn")
-            .await?;
+        let size = sql.size_bytes().await?;
         let free = disk::free_bytes(parent(data))?;
         let mut plan = Vec::new();
         if is_new {
@@ -257,8 +266,7 @@ impl Host {
             limits_slots: capacity.limits_slots,
             limits: capacity.limits.into_iter().filter_map(limit).collect(),
             plan,
-            warnings: warnings(layout, kept),
-            fronts: self.fronts().await,
+            warnings: [warnings(layout, kept), self.floating().await].concat(),
         })
     }
 }
@@ -267,10 +275,11 @@ impl Host {
 fn warnings(layout: &Layout, kept: &[PathBuf]) -> Vec<String> {
     let (Directory { old, interim, .. }, device) =
         (&layout.data, |path: &Path| fs::metadata(path).ok().map(|it| it.dev()));
-    let elsewhere = [(old.clone(), "data"), (old.join("pg_wal"), "WAL")]
+    let wal = layout.wal.as_ref().map_or(interim, |it| &it.interim);
+    let elsewhere = [(old.clone(), interim, "data"), (old.join("pg_wal"), wal, "WAL")]
         .into_iter()
-        .filter(|(it, _)| device(it) != device(parent(interim)));
-    let moved = elsewhere.map(|(_, what)| {
+        .filter(|(old, new, _)| device(old) != device(parent(new)));
+    let moved = elsewhere.map(|(_, interim, what)| {
         format!(
             "the new cluster has its {what} in {}, on another file system than the old one",
             interim.display()
@@ -286,6 +295,8 @@ fn places(layout: &Layout) -> Vec<String> {
     let copy = |it: &Directory| {
         format!("copy the configuration in {} to {}", it.old.display(), it.interim.display())
     };
+    lines
+        .extend(layout.wal.as_ref().map(|it| format!("put its WAL into {}", it.interim.display())));
     lines.extend(layout.config.as_ref().map(copy));
     lines.extend(layout.directories().filter(|it| it.is_swapped).map(|it| {
         let [old, aside, new] =

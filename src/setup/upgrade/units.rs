@@ -10,7 +10,7 @@ use crate::{
     machine::{
         MachineError,
         changes::{Changes, NewFile},
-        systemd::{self, systemctl},
+        systemd::{self, disable, is_enabled, systemctl},
     },
     manager::{ManagerError, upgrade::Phase},
     model::AgentKind::Supervise,
@@ -37,15 +37,6 @@ async fn like(unit: &str, properties: &[&str]) -> Result<String, MachineError> {
     let lines: String =
         shown.lines().filter(|it| !it.ends_with('=')).map(|it| format!("{it}\n")).collect();
     Ok(format!("[Service]\n{lines}"))
-}
-
-async fn is_enabled(unit: &str) -> Result<bool, MachineError> {
-    Ok(systemd::property(unit, "UnitFileState").await? == "enabled")
-}
-
-/// Stops `unit`, also for the next boot.
-async fn disable(unit: &str) -> Result<(), MachineError> {
-    systemctl(&["disable", "--no-reload", "--now", unit]).await
 }
 
 impl Host {
@@ -168,6 +159,38 @@ impl Node {
             systemctl(&["restart", &second.unit(Supervise)]).await?;
         }
         Ok(())
+    }
+
+    fn timer(&self) -> String {
+        format!("pgcm-upgrade-finish-{}", self.host.second.name())
+    }
+
+    /// Lets this node go on with `finish` once a minute, as far as the cluster manager does not act. That does nothing while
+    /// another command is at work.
+    pub(super) async fn start_timer(&self) -> Result<(), ManagerError> {
+        if systemctl(&["is-active", &format!("{}.timer", self.timer())]).await.is_ok() {
+            return Ok(());
+        }
+        let (program, config, unit) = (
+            std::env::current_exe()?,
+            self.host.place.config(),
+            format!("--unit={}", self.timer()),
+        );
+        let (program, config) = (program.to_string_lossy(), config.to_string_lossy());
+        let options = [
+            &unit,
+            "--collect",
+            "--on-active=1min",
+            "--on-unit-inactive=1min",
+            "--timer-property=AccuracySec=1s",
+        ];
+        let command = [&program, "--config-file", &config, "upgrade", "finish", "--only-unmanaged"];
+        Ok(systemd::detach(&options, &command, systemd::LIMIT).await?)
+    }
+
+    pub(super) async fn stop_timer(&self) {
+        // A reboot has removed it.
+        let _ = systemctl(&["stop", &format!("{}.timer", self.timer())]).await;
     }
 
     pub(super) async fn remove_units(&self) -> Result<(), MachineError> {

@@ -189,6 +189,11 @@ impl Sql {
         self.value("SELECT system_identifier FROM pg_control_system()").await
     }
 
+    /// The size of all databases.
+    pub async fn size_bytes(&self) -> Answer<u64> {
+        self.value("SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn").await
+    }
+
     /// The databases in which somebody could have created something, with their `CONNECTION LIMIT`.
     pub async fn databases(&self) -> Answer<Vec<(String, i32)>> {
         let sql = "SELECT datname, datconnlimit FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";

@@ -1,7 +1,8 @@
 //! The second cluster of a major upgrade under Pacemaker.
 //!
-//! It is a copy of the clone, with other IDs, paths and a port. In the end the usual resource takes it over in maintenance
-//! mode, so Postgres goes on, and the operator's constraints apply again. Then each standby restarts at the usual port.
+//! It is a copy of the clone, with other IDs, paths and a port. In the end the old cluster stops and the usual resource
+//! takes the new one over, both in maintenance mode. So Postgres goes on, and so does what depends on it, such as a floating
+//! address. Then each standby restarts at the usual port.
 
 mod resource;
 
@@ -14,7 +15,6 @@ use std::{
 use pgcm_pacemaker::{PORT, crm_mon::Role, xml::Element};
 use pgcm_postgres::{conninfo, pid_file::PidFile};
 use pgcm_system::{
-    command::Call,
     files::{self, Owner},
     shell,
 };
@@ -183,19 +183,19 @@ impl<'a> Both<'a> {
             role == Some(&Role::Promoted)
                 || (!(is_first && is_new) && role == Some(&Role::Unpromoted))
         };
-        self.until_role(&self.second, "start", is_up).await
+        self.until_role("start", is_up).await
     }
 
+    /// Waits for the second cluster on this node.
     async fn until_role(
         &self,
-        of: &PacemakerManager,
         action: &'static str,
         is_done: impl Fn(Option<&Role>) -> bool,
     ) -> Result<(), ManagerError> {
-        match of.until(action, Duration::from_secs(20), is_done).await {
+        match self.second.until(action, Duration::from_secs(20), is_done).await {
             Err(super::stops::RestartError::Late(_)) => Err(Waiting(format!(
                 "Pacemaker must {action} {} (crm_mon -Afr -1)",
-                of.pacemaker.resource()
+                self.second.pacemaker.resource()
             ))
             .into()),
             other => Ok(other?),
@@ -222,23 +222,19 @@ impl<'a> Both<'a> {
                     self.second.copy_commands().await.map_err(|it| Waiting(it.to_string()))?.lines;
                 let end = shell::line(&["touch", &done.to_string_lossy()]);
                 files::replace(&script, [lines, vec![end]].concat().join(" && "), Owner::Writer)?;
-                let args = ["--quiet", "--unit", &unit, "/bin/sh", &script.to_string_lossy()];
-                systemd::run(
-                    Call::new("systemd-run", &args, Duration::from_secs(30)),
-                    format!("start {unit}"),
-                )
-                .await?;
+                let command = ["/bin/sh", &script.to_string_lossy()];
+                systemd::detach(&["--unit", &unit], &command, systemd::LIMIT).await?;
             }
             _ => {}
         }
         Err(Waiting(format!("the unit {unit} copies the new primary")).into())
     }
 
-    /// Stops the cluster `of` on all nodes, and waits for this one.
-    async fn stop(&self, of: &PacemakerManager) -> Result<(), ManagerError> {
-        let Some(clone) = self.clone_id(of) else { return Ok(()) };
+    /// Stops the second cluster on all nodes, and waits for this one.
+    async fn stop_second(&self) -> Result<(), ManagerError> {
+        let Some(clone) = self.clone_id(&self.second) else { return Ok(()) };
         self.usual.add("constraints", &resource::stop(clone)).await?;
-        self.until_role(of, "stop", |role| role.is_none_or(|it| *it == Role::Stopped)).await
+        self.until_role("stop", |role| role.is_none_or(|it| *it == Role::Stopped)).await
     }
 
     /// Switches maintenance mode on, and waits until no action runs.
@@ -273,10 +269,9 @@ impl<'a> Both<'a> {
                 }
                 self.set_port(node, Some(self.site.layout.interim_port)).await?;
             }
-            let (clone, primitive) = clone_of(&self.cib, usual)?;
+            let (_, primitive) = clone_of(&self.cib, usual)?;
             let adopted = resource::adopted(primitive, self.site.layout).xml();
             self.cibadmin(&["--modify", "--xml-text", &adopted]).await?;
-            self.usual.pacemaker.forget(&resource::stop_id(clone.attribute("id"))).await?;
         }
         self.remove_second().await?;
         self.usual.pacemaker.tool("crm_resource", &["--refresh", "--resource", usual]).await?;
@@ -424,15 +419,14 @@ impl SecondCluster for Pacemaker {
             Task::Configure => both.cover_port(true).await,
             Task::Copy => both.copy().await,
             Task::Launch => both.launch().await,
-            Task::Retire => both.stop(&both.usual).await,
-            Task::Hold | Task::Pause => both.hold().await,
+            Task::Pause if site.is_first => both.hold().await,
             Task::Rename => both.rename().await,
-            Task::Release => both.release().await,
+            Task::Release if site.is_first => both.release().await,
             Task::Return => both.return_port().await,
             Task::Discard => {
                 // It may not exist.
                 let _ = systemctl(&["stop", &copy_unit(site)]).await;
-                both.stop(&both.second).await
+                both.stop_second().await
             }
             Task::Clean { .. } => {
                 both.cover_port(false).await?;

@@ -57,11 +57,22 @@ fn rewritten(all: &Value, path: &[&str], rewrite: &dyn Fn(&str, &str) -> String)
         Value::Object(map) => {
             map.keys().flat_map(|key| rewritten(all, &[path, &[key]].concat(), rewrite)).collect()
         }
-        Value::String(old) => {
-            let new = rewrite(path.last().unwrap_or(&""), old);
+        old => {
+            let new = with_texts(old, &|text| rewrite(path.last().unwrap_or(&""), text));
             Vec::from_iter((new != *old).then(|| change(path, new)))
         }
-        _ => Vec::new(),
+    }
+}
+
+/// The `value` with what `rewrite` makes of each text in it.
+fn with_texts(value: &Value, rewrite: &dyn Fn(&str) -> String) -> Value {
+    match value {
+        Value::String(text) => rewrite(text).into(),
+        Value::Array(all) => all.iter().map(|it| with_texts(it, rewrite)).collect(),
+        Value::Object(all) => {
+            all.iter().map(|(key, it)| (key.clone(), with_texts(it, rewrite))).collect()
+        }
+        other => other.clone(),
     }
 }
 
@@ -139,11 +150,13 @@ pub(super) fn overlay(own: &Value, layout: &Layout, api_port: u16, pgpass: &str)
     let removed =
         [&["bootstrap"][..], &["log", "dir"]].into_iter().filter(|it| !at(own, it).is_null());
     all.extend(removed.map(|path| change(path, Value::Null)));
+    let mut options = vec![json!({"checkpoint": "fast"})];
+    options.extend(layout.wal.iter().map(|it| json!({"waldir": it.interim})));
     all.extend([
         change(&["scope"], interim_scope(layout)),
         change(&["watchdog", "mode"], "off"),
         change(&["postgresql", "pgpass"], pgpass),
-        change(&["postgresql", "basebackup"], json!([{"checkpoint": "fast"}])),
+        change(&["postgresql", "basebackup"], options),
     ]);
     merged(all)
 }
@@ -180,6 +193,12 @@ pub(super) fn first_dynamic(old: &Value, own: &Value, layout: &Layout, wanted: &
     patch(&mut new, merged(all));
     without_nulls(&mut new);
     new
+}
+
+/// The names of the permanent slots in the `dynamic` configuration, if it has any.
+pub(super) fn permanent_slots(dynamic: &Value) -> Option<String> {
+    let names = Vec::from_iter(dynamic["slots"].as_object()?.keys().map(String::as_str));
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The patch that pauses the new cluster, and gives its dynamic configuration, `now`, what only the `old` one had.

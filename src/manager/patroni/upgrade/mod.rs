@@ -5,6 +5,7 @@
 
 mod changes;
 mod files;
+mod followers;
 mod member;
 
 use std::{path::PathBuf, time::Duration};
@@ -136,7 +137,7 @@ async fn retire(site: &Site<'_>) -> Result<(), ManagerError> {
     }
     // This finds the password for the API while the files still name its port.
     let _ = site.as_user(second.api.may_change()).await;
-    systemctl(&["disable", "--no-reload", "--now", &layout.unit]).await?;
+    systemd::disable(&layout.unit).await?;
     site.as_user(async {
         files::set_api_port(site, Patroni.api_port(site.config).unwrap_or_default())
     })
@@ -154,12 +155,21 @@ async fn hold(site: &Site<'_>) -> Result<(), ManagerError> {
     Member::usual(site).await?.configure(|now| changes::held(now, &old, site.layout)).await
 }
 
-/// Pauses the new cluster again, if somebody has resumed it. A Patroni that is between its units begins paused.
+/// Pauses the cluster that has the usual port for its API. A Patroni that is between its units begins paused.
 async fn pause(site: &Site<'_>) -> Result<(), ManagerError> {
+    followers::freeze(&site.layout.cluster).await?;
     let member = Member::usual(site).await?;
     if site.as_user(member.api.own()).await.is_ok_and(|own| !own.pause) {
         member.configure(|_| json!({"pause": true})).await?;
     }
+    Ok(())
+}
+
+async fn release(site: &Site<'_>) -> Result<(), ManagerError> {
+    if site.is_first {
+        Member::usual(site).await?.configure(|_| json!({"pause": null})).await?;
+    }
+    followers::thaw(&site.layout.cluster);
     Ok(())
 }
 
@@ -280,7 +290,8 @@ impl SecondCluster for Patroni {
         let keys = Vec::from_iter(std::collections::BTreeSet::from_iter(keys)).join(", ");
         let (scope, unit) = (changes::interim_scope(layout), second_unit(site.name));
         let file = layout.file.clone().unwrap_or_default();
-        Ok(vec![
+        let dynamic = site.as_user(Member::usual(site).await?.api.whole_dynamic()).await?;
+        let mut steps = vec![
             format!(
                 "run it in the unit {unit} with the scope {scope}, without callbacks and watchdog"
             ),
@@ -290,7 +301,11 @@ impl SecondCluster for Patroni {
                 layout.cluster,
                 file.display()
             ),
-        ])
+        ];
+        steps.extend(changes::permanent_slots(&dynamic).map(|names| {
+            format!("at `finish`: give it the permanent slots {names}, which keep WAL until their receivers know the new cluster")
+        }));
+        Ok(steps)
     }
 
     fn api_port(&self, config: &Config) -> Option<u16> {
@@ -343,7 +358,7 @@ impl SecondCluster for Patroni {
                 .until_saved("the new cluster must pause", &site.layout.data.interim, is_paused)
                 .await?;
         }
-        Ok(systemctl(&["disable", "--no-reload", "--now", &unit]).await?)
+        Ok(systemd::disable(&unit).await?)
     }
 
     async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError> {
@@ -358,7 +373,7 @@ impl SecondCluster for Patroni {
             Task::Hold => hold(site).await,
             Task::Pause => pause(site).await,
             Task::Adopt => adopt(site).await,
-            Task::Release => Member::usual(site).await?.configure(|_| json!({"pause": null})).await,
+            Task::Release => release(site).await,
             Task::Revoke { keeps_logical } => revoke(site, *keeps_logical).await,
             Task::Return => return_port(site).await,
             Task::Clean { .. } if site.is_first => clean(site).await,

@@ -1,5 +1,7 @@
 //! `pgcm upgrade finish` and `abort` after `start`: one cluster remains, with the names and the port that the old one had.
 
+use pgcm_postgres::upgrade::slots;
+
 use crate::{
     checks::upgrade::listed,
     exit::Exit,
@@ -41,8 +43,7 @@ pub fn steps(rollout: &Rollout, kept: Side, deletes: bool) -> Vec<String> {
     let mut steps = match kept {
         _ if rollout.has_ended() => Vec::new(),
         Side::New => vec![
-            "stop the old cluster".to_owned(),
-            "give its names, units and files to the new one; there is no automatic failover meanwhile".to_owned(),
+            "stop the old cluster, and give its names, units and files to the new one; there is no automatic failover meanwhile".to_owned(),
             format!("move the new cluster to port {port}, with a rolling restart and a planned failover"),
         ],
         Side::Old => vec!["stop the new cluster, and remove its units and its configuration".to_owned()],
@@ -175,10 +176,10 @@ impl Coordinator<'_> {
             "the data of the {} cluster stays; once you have a backup, run: pgcm upgrade {command} --delete-data",
             kept.other()
         );
-        let words = if was_over {
-            format!("no upgrade is running; an earlier command has ended the last one: {words}")
-        } else {
-            words
+        let words = match (was_over, deletes) {
+            (true, true) => format!("the data of the {} cluster is deleted", kept.other()),
+            (true, false) => format!("nothing was left to do: {words}"),
+            (false, _) => words,
         };
         Ok(self.outcome(Exit::Done, words, if deletes || was_over { "" } else { &hint }))
     }
@@ -196,14 +197,27 @@ impl Coordinator<'_> {
         Ok(())
     }
 
+    /// Does the part of `finish` in which the cluster manager does not act, if a command has stopped there.
+    pub async fn end_unmanaged(&self) -> UpgradeResult {
+        let work = async {
+            let stored = self.store.upgrade().await?;
+            let done = self.outcome(
+                Exit::Done,
+                "the cluster manager acts".to_owned(),
+                "run: pgcm upgrade status",
+            );
+            let Some(mut rollout) = stored.rollout.filter(|it| it.stage.is_unmanaged()) else {
+                return Ok(done);
+            };
+            let result = self.holding(LOCK, self.rename(&mut rollout)).await;
+            Ok(self.concluded(&rollout, result.map(|()| done)).await)
+        };
+        self.ended(self.holding(UPGRADE_LOCK, Box::pin(work)).await)
+    }
+
     async fn replace_old(&self, rollout: &mut Rollout) -> Result<(), StepError> {
-        if rollout.stage == Stage::Retiring {
-            // A load balancer that asks the cluster manager always finds a primary this way.
-            self.each(rollout, &self.primary_first(rollout).await?, Task::Retire).await?;
-            self.enter(rollout, Stage::Holding).await?;
-        }
-        if rollout.stage <= Stage::Adopting {
-            self.holding(LOCK, self.adopt(rollout)).await?;
+        if rollout.stage.is_unmanaged() {
+            self.holding(LOCK, self.rename(rollout)).await?;
         }
         if rollout.stage == Stage::Returning {
             self.each(rollout, &rollout.nodes(), Task::Watch).await?;
@@ -233,21 +247,31 @@ impl Coordinator<'_> {
         Ok(())
     }
 
-    /// Gives the running new cluster to the usual cluster manager, while that does not act.
-    async fn adopt(&self, rollout: &mut Rollout) -> Result<(), StepError> {
+    /// Stops the old cluster, and gives the running new one to the usual cluster manager, while that does not act.
+    async fn rename(&self, rollout: &mut Rollout) -> Result<(), StepError> {
+        if rollout.stage == Stage::Retiring {
+            // Nothing is paused unless all nodes can do their part.
+            for node in rollout.nodes() {
+                self.survey_of(&node, Some(rollout.version)).await?;
+            }
+        }
+        // The operator may have ended that since the last run.
+        self.each(rollout, &rollout.nodes(), Task::Pause).await?;
+        if rollout.stage == Stage::Retiring {
+            // A load balancer that asks the cluster manager always finds a primary this way.
+            self.each(rollout, &self.primary_first(rollout).await?, Task::Retire).await?;
+            self.enter(rollout, Stage::Holding).await?;
+        }
         if rollout.stage == Stage::Holding {
             self.on_first(rollout, Task::Hold).await?;
             self.enter(rollout, Stage::Adopting).await?;
-        } else {
-            // The operator may have ended that since the last run.
-            self.on_first(rollout, Task::Pause).await?;
         }
         let mut nodes = self.primary_first(rollout).await?;
         nodes.reverse();
         self.each(rollout, &nodes, Task::Adopt).await?;
         self.on_first(rollout, Task::Rename).await?;
         self.each(rollout, &nodes, Task::Watch).await?;
-        self.on_first(rollout, Task::Release).await?;
+        self.each(rollout, &rollout.nodes(), Task::Release).await?;
         self.enter(rollout, Stage::Returning).await
     }
 

@@ -77,11 +77,9 @@ impl Coordinator<'_> {
         let failure = refusal.or(Some(result.message.clone()));
         // The operator may still see the result.
         let _ = self.replace(Some(rollout), &Rollout { failure, ..rollout.clone() }).await;
-        let (exit, state) = match rollout.stage {
-            Stage::Holding | Stage::Adopting => {
-                (Exit::ManualAction, "the cluster may have no automatic failover now")
-            }
-            _ => (result.exit, "clients are not affected"),
+        let (exit, state) = match rollout.stage.is_unmanaged() {
+            true => (Exit::ManualAction, "the cluster may have no automatic failover now"),
+            false => (result.exit, "clients are not affected"),
         };
         let or_abort = if command == "start" { ", or: pgcm upgrade abort" } else { "" };
         let hint =

@@ -44,15 +44,10 @@ pub(super) fn raised(surveys: &[(String, Survey)], databases: u32) -> BTreeMap<L
 
 /// What the operator must know before the upgrade begins.
 pub(super) fn findings(surveys: &[(String, Survey)]) -> Vec<Finding> {
-    let warnings = by_nodes(surveys, |it| &it.warnings)
+    by_nodes(surveys, |it| &it.warnings)
         .into_iter()
-        .map(|it| Check::UpgradeMachine.warn(it, ""));
-    let interrupted = by_nodes(surveys, |it| &it.fronts).into_iter().map(|front| {
-        let words = format!("{front} leads to no primary for about half a minute of `finish`");
-        Check::UpgradeDetours
-            .refuse(words, "let applications reach a PgBouncer on another way until then")
-    });
-    warnings.chain(interrupted).collect()
+        .map(|it| Check::UpgradeMachine.warn(it, ""))
+        .collect()
 }
 
 /// Each line that `part` has for any node, after the names of all nodes that have it.
