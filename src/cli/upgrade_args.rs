@@ -174,6 +174,10 @@ pub struct Start {
     #[arg(long)]
     pub port: Option<u16>,
 
+    /// The nodes that get the new cluster, such as new machines that have joined; default: all
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub nodes: Vec<String>,
+
     /// The archive_command of the new cluster, which needs an archive of its own
     #[arg(long, value_name = "COMMAND")]
     pub archive_command: Option<String>,

@@ -61,7 +61,10 @@ pub(super) async fn start(
     let archive: Settings =
         given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let plan = match coordinator
-        .plan_start(config, &StartOptions { version: args.to, port: args.port, archive })
+        .plan_start(
+            config,
+            &StartOptions { version: args.to, port: args.port, archive, nodes: args.nodes.clone() },
+        )
         .await
     {
         Ok(plan) => plan,

@@ -73,6 +73,9 @@ pub struct Rollout {
     /// The node that makes the copy. It also does what is due once for the whole cluster.
     pub first: String,
     pub others: Vec<String>,
+    /// The nodes of the old cluster that get no part of the new one.
+    #[serde(default)]
+    pub left: Vec<String>,
     /// Why the last command has stopped. Its terminal may be gone.
     pub failure: Option<String>,
 }
@@ -82,8 +85,14 @@ impl Rollout {
         matches!(self.stage, Stage::Finished | Stage::Aborted)
     }
 
+    /// Those of the new cluster.
     pub fn nodes(&self) -> Vec<String> {
         std::iter::once(&self.first).chain(&self.others).cloned().collect()
+    }
+
+    /// Those of the old cluster.
+    pub fn all(&self) -> Vec<String> {
+        [self.nodes(), self.left.clone()].concat()
     }
 }
 
@@ -199,6 +208,8 @@ pub struct Order {
     pub rollout: u64,
     /// Whether this node is [`Rollout::first`].
     pub is_first: bool,
+    /// Whether it is among [`Rollout::left`].
+    pub is_left: bool,
 }
 
 /// What a supervise passes on to root.

@@ -54,7 +54,7 @@ pub(crate) fn of_capacity(capacity: &Capacity, databases: usize, slot_limit: &st
 
 /// What the operator does between the two runs of `prepare`.
 pub(crate) const START_NEW: &str = "let a cluster manager start the new cluster, add standbys and supervises \
-                                    (docs/guides/upgrade-by-hand.md), and run again: pgcm upgrade prepare";
+                                    (docs/guides/upgrade-prepare.md), and run again: pgcm upgrade prepare";
 
 /// Why the `upgrade` can be neither verified nor switched.
 pub(crate) fn of_state(upgrade: Option<&Upgrade>) -> Option<Finding> {

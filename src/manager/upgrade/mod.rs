@@ -140,6 +140,9 @@ pub trait SecondCluster: Sync {
         Ok(())
     }
 
+    /// Keeps the manager from ever starting Postgres on this node again, which gets no part of the new cluster.
+    async fn depart(&self, site: &Site<'_>) -> Result<(), ManagerError>;
+
     /// Does the manager's part of any other `task`.
     async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError>;
 }

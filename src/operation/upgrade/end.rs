@@ -94,11 +94,11 @@ impl Upgrader {
         let words = format!("the upgrade is {}; clients use the {active} cluster", upgrade.state);
         let hint = match active {
             Side::New => {
-                "stop the old cluster; step 4 of docs/guides/upgrade-by-hand.md has the commands"
+                "stop the old cluster; docs/guides/upgrade-prepare.md says what else is left"
                     .to_owned()
             }
             Side::Old => format!(
-                "stop and delete the new cluster, which began in {}; step 5 of docs/guides/upgrade-by-hand.md has the commands",
+                "stop and delete the new cluster, which began in {}; docs/guides/upgrade-prepare.md says what else is left",
                 upgrade.directory
             ),
         };

@@ -64,6 +64,8 @@ struct Record {
     /// The ID of the rollout.
     rollout: u64,
     phase: Phase,
+    /// Whether this node gets no part of the new cluster. Then the layout has only the paths of the old one.
+    is_left: bool,
     layout: Layout,
     /// Those of the second supervise, for its API and for HTTP.
     ports: [u16; 2],
@@ -87,6 +89,7 @@ struct Host {
     manager: &'static dyn SecondCluster,
     rollout: u64,
     is_first: bool,
+    is_left: bool,
 }
 
 /// This machine in an upgrade that has begun.
@@ -122,6 +125,7 @@ impl Host {
             second: place.second(),
             rollout: order.rollout,
             is_first: order.is_first,
+            is_left: order.is_left,
             place,
             config,
         })
@@ -186,20 +190,24 @@ impl Host {
 }
 
 /// The phases in which `task` has work to do, and the phase that it begins.
-fn phases(task: &Task) -> (&'static [Phase], Option<Phase>) {
+fn phases(task: &Task, is_left: bool) -> (&'static [Phase], Option<Phase>) {
     use Phase::{Admitted, Adopted, Cleaned, Configured, Discarded, Retired, Returned};
     match task {
         Task::Survey { .. } | Task::Admit(_) => (&[Admitted], None),
+        Task::Discard => (&[Admitted, Configured, Discarded], Some(Discarded)),
+        Task::Revoke { .. } => (&[Discarded, Adopted, Returned], None),
+        Task::Pause | Task::Release if is_left => (&[Admitted, Retired], None),
+        Task::Retire if is_left => (&[Admitted, Retired], Some(Retired)),
+        Task::Clean { .. } if is_left => (&[Discarded, Retired, Cleaned], None),
+        _ if is_left => (&[], None),
         Task::Configure => (&[Admitted, Configured], Some(Configured)),
         Task::Copy | Task::Launch => (&[Configured], None),
-        Task::Discard => (&[Admitted, Configured, Discarded], Some(Discarded)),
         Task::Retire => (&[Configured, Retired], Some(Retired)),
         Task::Hold => (&[Retired], None),
         Task::Pause => (&[Configured, Retired, Adopted], None),
         Task::Adopt => (&[Retired, Adopted], Some(Adopted)),
         Task::Rename | Task::Release => (&[Adopted], None),
         Task::Watch | Task::Return => (&[Adopted, Returned], None),
-        Task::Revoke { .. } => (&[Discarded, Adopted, Returned], None),
         Task::Clean { .. } => (&[Discarded, Returned, Cleaned], None),
     }
 }
@@ -234,7 +242,7 @@ impl Node {
     }
 
     async fn carry_out(mut self, task: &Task) -> Result<(), ManagerError> {
-        let (allowed, next) = phases(task);
+        let (allowed, next) = phases(task, self.record.is_left);
         if !allowed.contains(&self.record.phase) {
             return Err(TaskError::Order(self.record.phase).into());
         }
@@ -263,11 +271,13 @@ impl Node {
                 self.stop_timer().await;
                 Ok(())
             }
+            Task::Retire if self.record.is_left => self.depart().await,
             Task::Retire => self.retire().await,
             Task::Adopt => self.adopt().await,
             Task::Watch => self.watch().await,
             Task::Revoke { keeps_logical } => self.revoke(*keeps_logical).await,
             Task::Return => self.return_port().await,
+            Task::Discard if self.record.is_left => Ok(()),
             Task::Discard => self.discard().await,
             Task::Clean { deletes } => self.clean(*deletes).await,
             Task::Survey { .. } | Task::Copy | Task::Hold | Task::Rename => {
@@ -289,6 +299,14 @@ impl Node {
         self.watch().await?;
         let layout = &self.record.layout;
         directories::stop(&self.site(), &layout.programs.old, &layout.data.old).await
+    }
+
+    /// supervise goes on as one of a passive cluster. So this node can still do its tasks, and sign certificates.
+    async fn depart(&self) -> Result<(), ManagerError> {
+        let site = self.site();
+        self.disable_hand_over().await?;
+        self.host.manager.depart(&site).await?;
+        directories::stop(&site, &site.layout.programs.old, &site.layout.data.old).await
     }
 
     async fn adopt(&self) -> Result<(), ManagerError> {
@@ -332,8 +350,10 @@ impl Node {
             self.manager(&Task::Clean { deletes }).await?;
             self.remove_units().await?;
             files::remove(&self.host.place.upgrade_password())?;
-            let given_up = directories::give_up(&self.site(), deletes).await?;
-            self.record.kept.extend(given_up);
+            if !(self.record.is_left && self.record.phase == Phase::Discarded) {
+                let given_up = directories::give_up(&self.site(), deletes).await?;
+                self.record.kept.extend(given_up);
+            }
             self.record.phase = Phase::Cleaned;
             self.save()?;
         } else if deletes {

@@ -111,6 +111,27 @@ fn place_of_wal(data: &Path, versions: (u32, u32)) -> Result<Option<Directory>, 
     }
 }
 
+/// The layout of the `old` cluster with the places for `version`, or for the newest one. Call it as the user of Postgres.
+fn with_new_places(old: Layout, version: Option<u32>) -> Result<Layout, Obstacle> {
+    let (from, data, outside) = (old.from, &old.data.old, old.config.as_ref().map(|it| &it.old));
+    let wished =
+        version.map_or(format!("a newer Postgres than {from}"), |it| format!("Postgres {it}"));
+    let to = version.or_else(|| newer(from));
+    let (to, interim) =
+        to.and_then(|to| Some((to, installed(to)?))).ok_or(Obstacle::Missing(wished))?;
+    if let Some(outside) = outside.filter(|it| data.starts_with(it)) {
+        return Err(Obstacle::Nested(outside.clone()));
+    }
+    Ok(Layout {
+        to,
+        data: counterpart(data, (from, to), Some(usual_data(&interim, to)))?,
+        config: outside.map(|it| counterpart(it, (from, to), None)).transpose()?,
+        wal: place_of_wal(data, (from, to))?,
+        programs: Directory { interim, ..old.programs.clone() },
+        ..old
+    })
+}
+
 /// Fails if a file that pgcm does not copy has a setting in which the clusters must differ.
 async fn check_shared(sql: &Sql, layout: &Layout) -> Result<(), ManagerError> {
     let own = Vec::from_iter(
@@ -148,29 +169,27 @@ impl Host {
         if version.is_some_and(|it| it <= from) {
             return Err(Obstacle::NotNewer(from).into());
         }
-        let wished =
-            version.map_or(format!("a newer Postgres than {from}"), |it| format!("Postgres {it}"));
-        let to = version.or_else(|| newer(from));
-        let (to, interim) =
-            to.and_then(|to| Some((to, installed(to)?))).ok_or(Obstacle::Missing(wished))?;
         let old = installed(from).ok_or_else(|| Obstacle::Missing(format!("Postgres {from}")))?;
-        if let Some(outside) = outside.as_ref().filter(|it| local.data.starts_with(it)) {
-            return Err(Obstacle::Nested(outside.clone()).into());
-        }
-        let find = async {
-            let data = counterpart(&local.data, (from, to), Some(usual_data(&interim, to)))?;
-            let outside = outside.map(|it| counterpart(&it, (from, to), None)).transpose()?;
-            Ok::<_, Obstacle>((data, outside, place_of_wal(&local.data, (from, to))?))
+        let same = |old: &Path| Directory {
+            old: old.to_owned(),
+            interim: old.to_owned(),
+            is_swapped: false,
         };
-        let (data, outside, wal) = self.user.during(find).await??;
+        let places = Layout {
+            from,
+            to: version.unwrap_or_default(),
+            data: same(&local.data),
+            config: outside.as_deref().map(same),
+            programs: same(&old),
+            ..Layout::default()
+        };
+        let places = if self.is_left {
+            places
+        } else {
+            self.user.during(async { with_new_places(places, version) }).await??
+        };
         let unit = local.unit.unwrap_or_default();
         let layout = Layout {
-            from,
-            to,
-            data,
-            config: outside,
-            wal,
-            programs: Directory { old, interim, is_swapped: false },
             port: config.postgres.port,
             interim_port: free_port(Some(config.postgres.port), 1)?,
             api_port: free_port(self.manager.api_port(config), 1)?,
@@ -178,6 +197,7 @@ impl Host {
             is_enabled: systemd::is_enabled(&unit).await?,
             unit,
             file: local.file,
+            ..places
         };
         // The proxy has the next port.
         let next =
@@ -185,6 +205,7 @@ impl Host {
         Ok(Record {
             rollout: self.rollout,
             phase: Phase::Admitted,
+            is_left: self.is_left,
             layout,
             ports: [next(&config.api.supervise_listen)?, next(&config.web.supervise_listen)?],
             changes: Changes { units: Vec::new(), created: Vec::new() },
@@ -228,7 +249,7 @@ impl Host {
         let size = sql.size_bytes().await?;
         let free = disk::free_bytes(parent(data))?;
         let mut plan = Vec::new();
-        if is_new {
+        if is_new && !record.is_left {
             if free < size {
                 return Err(Obstacle::Full {
                     path: parent(data).to_owned(),
@@ -248,7 +269,7 @@ impl Host {
         Ok(Survey {
             version: layout.to,
             data: data.clone(),
-            spare_bytes: free.saturating_sub(size),
+            spare_bytes: free.saturating_sub(if record.is_left { 0 } else { size }),
             port: layout.port,
             free_ports: free_ports(layout.port, 1).collect(),
             api_ports: record

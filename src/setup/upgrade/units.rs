@@ -118,6 +118,10 @@ impl Node {
         disable(&self.host.place.unit(Supervise)).await
     }
 
+    pub(super) async fn disable_hand_over(&self) -> Result<(), MachineError> {
+        disable(&format!("{HAND_OVER}{}", self.record.layout.unit)).await
+    }
+
     pub(super) async fn stop_second_hand_over(&self) -> Result<(), MachineError> {
         match self.record.changes.units.iter().find(|it| it.starts_with(HAND_OVER)) {
             Some(unit) => disable(unit).await,

@@ -4,38 +4,33 @@
 //! takes the new one over, both in maintenance mode. So Postgres goes on, and so does what depends on it, such as a floating
 //! address. Then each standby restarts at the usual port.
 
+mod data;
 mod resource;
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use pgcm_pacemaker::{PORT, crm_mon::Role, xml::Element};
-use pgcm_postgres::{conninfo, pid_file::PidFile};
-use pgcm_system::{
-    files::{self, Owner},
-    shell,
-};
+use pgcm_postgres::pid_file::PidFile;
 
 use crate::{
     config::Config,
-    machine::{
-        edit::Editable,
-        record,
-        systemd::{self, systemctl},
-    },
+    machine::{record, systemd::systemctl},
     manager::{
         ManagerError,
         pacemaker::{
             AGENT, PacemakerManager,
             profile::Pacemaker,
             setup::{find, manager, property, resources},
-            upgrade::resource::second_id,
+            upgrade::{
+                data::{copy_unit, set_archive},
+                resource::second_id,
+            },
         },
         setup::{Local, USER},
-        upgrade::{Phase, SecondCluster, Site, Waiting, archive, until},
+        upgrade::{Phase, SecondCluster, Site, Waiting, until},
     },
     model::rollout::Task,
 };
@@ -129,28 +124,6 @@ impl<'a> Both<'a> {
         self.set_attribute(node, (&name, "forever"), port.as_deref()).await
     }
 
-    /// Makes the file with the password for replication cover the interim port, or no longer.
-    async fn cover_port(&self, has_interim: bool) -> Result<(), ManagerError> {
-        let Site { user, layout, .. } = *self.site;
-        let options = self.usual.parameters(&self.cib).await?.remove("primary_conninfo_opt");
-        let home = user
-            .variables
-            .iter()
-            .find(|(name, _)| name == "HOME")
-            .map(|(_, it)| format!("{it}/.pgpass"));
-        let Some(file) =
-            options.and_then(|it| conninfo::get(&it, "passfile")).or(home).map(PathBuf::from)
-        else {
-            return Ok(());
-        };
-        if !file.exists() {
-            return Ok(());
-        }
-        let edit =
-            |text: &str| Ok::<_, ManagerError>(resource::passwords(text, layout, has_interim));
-        Editable::find(&file, user, true).await?.edit(edit).await
-    }
-
     /// Lets the second cluster run on this node. The first node adds it, with a ban for each other one.
     async fn launch(&self) -> Result<(), ManagerError> {
         let (Site { layout, is_first, .. }, own) = (*self.site, &self.usual.node);
@@ -158,8 +131,8 @@ impl<'a> Both<'a> {
             resource::second_clone(clone_of(&self.cib, self.usual.pacemaker.resource())?.0, layout);
         let is_new = self.clone_id(&self.second).is_none();
         let constraint = |node: &Element| match node.attribute("uname") == own {
-            true => Some(resource::on_node(clone.attribute("id"), node, "0")),
-            false => is_new.then(|| resource::on_node(clone.attribute("id"), node, "-INFINITY")),
+            true => Some(resource::on_node(clone.attribute("id"), node, true)),
+            false => is_new.then(|| resource::on_node(clone.attribute("id"), node, false)),
         };
         let mut xml = format!(
             "<constraints>{}</constraints>",
@@ -200,34 +173,6 @@ impl<'a> Both<'a> {
             .into()),
             other => Ok(other?),
         }
-    }
-
-    /// Copies the new primary, in a unit of its own. That may take hours.
-    async fn copy(&self) -> Result<(), ManagerError> {
-        let (site, unit) = (self.site, copy_unit(self.site));
-        let [script, done] = ["copy.sh", "copied"].map(|it| site.root_file(it));
-        match &*systemd::property(&unit, "ActiveState").await? {
-            _ if done.exists() => return Ok(()),
-            "failed" => {
-                systemctl(&["reset-failed", &unit]).await?;
-                return Err(UpgradeError::Copy(systemd::last_words(&unit).await).into());
-            }
-            "inactive" => {
-                // What an earlier copy has left.
-                let _ = site
-                    .user
-                    .during(async { fs::remove_dir_all(&site.layout.data.interim) })
-                    .await?;
-                let lines =
-                    self.second.copy_commands().await.map_err(|it| Waiting(it.to_string()))?.lines;
-                let end = shell::line(&["touch", &done.to_string_lossy()]);
-                files::replace(&script, [lines, vec![end]].concat().join(" && "), Owner::Writer)?;
-                let command = ["/bin/sh", &script.to_string_lossy()];
-                systemd::detach(&["--unit", &unit], &command, systemd::LIMIT).await?;
-            }
-            _ => {}
-        }
-        Err(Waiting(format!("the unit {unit} copies the new primary")).into())
     }
 
     /// Stops the second cluster on all nodes, and waits for this one.
@@ -353,21 +298,6 @@ impl<'a> Both<'a> {
     }
 }
 
-fn copy_unit(site: &Site<'_>) -> String {
-    format!("pgcm-upgrade-copy-{}", site.name)
-}
-
-/// Gives the stopped cluster in `data` its own archive, as `ALTER SYSTEM` would. Its standbys copy that.
-fn set_archive(data: &Path) -> Result<(), ManagerError> {
-    let file = data.join("postgresql.auto.conf");
-    let lines = archive::wanted(data)
-        .into_iter()
-        .map(|(name, value)| pgcm_postgres::upgrade::settings::line(&name, &value));
-    let text = files::read_commented(&file)?;
-    let missing: String = lines.filter(|line| !text.contains(line)).collect();
-    Ok(files::replace(&file, text + &missing, Owner::Writer)?)
-}
-
 #[tonic::async_trait]
 impl SecondCluster for Pacemaker {
     async fn examine(&self, config: &Config, _: &Local) -> Result<Option<PathBuf>, ManagerError> {
@@ -411,6 +341,14 @@ impl SecondCluster for Pacemaker {
         if site.phase < Phase::Adopted {
             config.pacemaker.resource = second_id(&config.pacemaker.resource, site.layout);
         }
+    }
+
+    async fn depart(&self, site: &Site<'_>) -> Result<(), ManagerError> {
+        let both = Both::read(site).await?;
+        let clone = clone_of(&both.cib, both.usual.pacemaker.resource())?.0.attribute("id");
+        let own = both.nodes().filter(|it| it.attribute("uname") == both.usual.node);
+        let ban: String = own.map(|it| resource::on_node(clone, it, false)).collect();
+        Ok(both.usual.add("constraints", &ban).await?)
     }
 
     async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError> {

@@ -119,11 +119,12 @@ pub(super) fn adopted(primitive: &Element, layout: &Layout) -> Element {
     adopted
 }
 
-/// The constraint that gives the second `clone` this `score` on one `node` of the CIB.
-pub(super) fn on_node(clone: &str, node: &Element, score: &str) -> String {
+/// The constraint that says whether `clone` `may_run` on one `node` of the CIB. If not, the node may also lack its programs.
+pub(super) fn on_node(clone: &str, node: &Element, may_run: bool) -> String {
+    let (score, discovery) = if may_run { ("0", "always") } else { ("-INFINITY", "never") };
     let (id, name) = (node.attribute("id"), node.attribute("uname"));
     format!(
-        r#"<rsc_location id="pgcm-upgrade-{clone}-{id}" rsc="{clone}" node="{name}" score="{score}"/>"#
+        r#"<rsc_location id="pgcm-upgrade-{clone}-{id}" rsc="{clone}" node="{name}" score="{score}" resource-discovery="{discovery}"/>"#
     )
 }
 

@@ -120,6 +120,19 @@ async fn start_second(site: &Site<'_>) -> Result<(), ManagerError> {
         .await
 }
 
+/// Stops the usual Patroni, also for the next boot. Its Postgres goes on.
+async fn stop_usual(site: &Site<'_>) -> Result<(), ManagerError> {
+    if is_active(&site.layout.unit).await? {
+        // Otherwise the other members would promote one after the other.
+        let usual = Member::usual(site).await?;
+        usual.configure(|_| json!({"pause": true})).await?;
+        usual
+            .until("the old cluster must pause", || async { Ok(usual.api.own().await?.pause) })
+            .await?;
+    }
+    Ok(systemd::disable(&site.layout.unit).await?)
+}
+
 /// Stops the usual Patroni, and gives the port of its API to the second one at once. Load balancers ask there.
 async fn retire(site: &Site<'_>) -> Result<(), ManagerError> {
     let (layout, usual, second) =
@@ -128,16 +141,9 @@ async fn retire(site: &Site<'_>) -> Result<(), ManagerError> {
     if site.as_user(usual.api.own()).await.is_ok_and(|own| own.patroni["scope"] == scope) {
         return Ok(());
     }
-    if is_active(&layout.unit).await? {
-        // Otherwise the other members would promote one after the other.
-        usual.configure(|_| json!({"pause": true})).await?;
-        usual
-            .until("the old cluster must pause", || async { Ok(usual.api.own().await?.pause) })
-            .await?;
-    }
     // This finds the password for the API while the files still name its port.
     let _ = site.as_user(second.api.may_change()).await;
-    systemd::disable(&layout.unit).await?;
+    stop_usual(site).await?;
     site.as_user(async {
         files::set_api_port(site, Patroni.api_port(site.config).unwrap_or_default())
     })
@@ -359,6 +365,11 @@ impl SecondCluster for Patroni {
                 .await?;
         }
         Ok(systemd::disable(&unit).await?)
+    }
+
+    async fn depart(&self, site: &Site<'_>) -> Result<(), ManagerError> {
+        stop_usual(site).await?;
+        OwnFiles::read(site).await?.set_rules(&[], true).await
     }
 
     async fn carry_out(&self, site: &Site<'_>, task: &Task) -> Result<(), ManagerError> {

@@ -50,8 +50,8 @@ pub fn steps(rollout: &Rollout, kept: Side, deletes: bool) -> Vec<String> {
     };
     let undo = "remove the role of the upgrade, and take its settings back with a rolling restart";
     steps.extend((!rollout.has_ended()).then(|| undo.to_owned()));
-    let data =
-        format!("the data of the {} cluster on {}", kept.other(), rollout.nodes().join(", "));
+    let nodes = if kept == Side::New { rollout.all() } else { rollout.nodes() };
+    let data = format!("the data of the {} cluster on {}", kept.other(), nodes.join(", "));
     steps.push(if deletes { format!("DELETE {data}") } else { format!("keep {data}") });
     steps
 }
@@ -95,12 +95,10 @@ impl Coordinator<'_> {
                 (None, Side::Old) => return Ok(()),
                 (None, Side::New) => {}
             }
-            for node in rollout.nodes() {
-                let failed = self.survey_of(&node, Some(rollout.version)).await.err();
-                self.add(
-                    failed.map(|it| Check::UpgradeNodes.refuse(it.reason, "bring that node back")),
-                );
-            }
+            let absent = self.absences(rollout).await.into_iter();
+            self.add(
+                absent.map(|it| Check::UpgradeNodes.refuse(it.reason, "bring that node back")),
+            );
             self.passed()?;
             self.try_restart(Check::UpgradeNodes).await
         };
@@ -157,9 +155,19 @@ impl Coordinator<'_> {
             Side::Old if was_over => {}
             Side::Old => self.discard_new(rollout).await?,
         }
-        self.each(rollout, &rollout.nodes(), Task::Clean { deletes }).await?;
+        self.each(rollout, &rollout.all(), Task::Clean { deletes }).await?;
         self.enter(rollout, if kept == Side::New { Stage::Finished } else { Stage::Aborted })
             .await?;
+        if kept == Side::New && !was_over && !rollout.left.is_empty() {
+            let words = format!(
+                "{} no longer run Postgres, but their PgBouncers still serve clients",
+                rollout.left.join(", ")
+            );
+            self.add([Check::UpgradeNodes.warn(
+                words,
+                "move those clients, and remove the machines: docs/guides/maintenance.md",
+            )]);
+        }
         let Rollout { version, usual_port, .. } = *rollout;
         let (words, command) = match kept {
             Side::New => (
@@ -190,7 +198,8 @@ impl Coordinator<'_> {
         let mut others =
             Vec::from_iter(rollout.nodes().into_iter().filter(|it| hosts.contains(it)));
         if !others.is_empty() {
-            let new = Rollout { first: others.remove(0), others, ..rollout.clone() };
+            let left = rollout.left.iter().filter(|it| hosts.contains(*it)).cloned().collect();
+            let new = Rollout { first: others.remove(0), others, left, ..rollout.clone() };
             self.replace(Some(rollout), &new).await?;
             *rollout = new;
         }
@@ -249,14 +258,14 @@ impl Coordinator<'_> {
 
     /// Stops the old cluster, and gives the running new one to the usual cluster manager, while that does not act.
     async fn rename(&self, rollout: &mut Rollout) -> Result<(), StepError> {
-        if rollout.stage == Stage::Retiring {
-            // Nothing is paused unless all nodes can do their part.
-            for node in rollout.nodes() {
-                self.survey_of(&node, Some(rollout.version)).await?;
-            }
+        // Nothing is paused unless all nodes can do their part.
+        if rollout.stage == Stage::Retiring
+            && let Some(error) = self.absences(rollout).await.pop()
+        {
+            return Err(error);
         }
         // The operator may have ended that since the last run.
-        self.each(rollout, &rollout.nodes(), Task::Pause).await?;
+        self.each(rollout, &rollout.all(), Task::Pause).await?;
         if rollout.stage == Stage::Retiring {
             // A load balancer that asks the cluster manager always finds a primary this way.
             self.each(rollout, &self.primary_first(rollout).await?, Task::Retire).await?;
@@ -267,17 +276,18 @@ impl Coordinator<'_> {
             self.enter(rollout, Stage::Adopting).await?;
         }
         let mut nodes = self.primary_first(rollout).await?;
+        nodes.retain(|it| !rollout.left.contains(it));
         nodes.reverse();
         self.each(rollout, &nodes, Task::Adopt).await?;
         self.on_first(rollout, Task::Rename).await?;
         self.each(rollout, &nodes, Task::Watch).await?;
-        self.each(rollout, &rollout.nodes(), Task::Release).await?;
+        self.each(rollout, &rollout.all(), Task::Release).await?;
         self.enter(rollout, Stage::Returning).await
     }
 
     async fn discard_new(&self, rollout: &Rollout) -> Result<(), StepError> {
         // The standbys stop first, so that none is promoted.
-        let (passive, mut nodes) = (self.store.upgrade().await?.passive, rollout.nodes());
+        let (passive, mut nodes) = (self.store.upgrade().await?.passive, rollout.all());
         nodes.sort_by_key(|node| passive.as_ref().is_some_and(|it| it.primary.name == *node));
         self.each(rollout, &nodes, Task::Discard).await?;
         self.revoke(rollout).await?;
@@ -294,7 +304,8 @@ impl Coordinator<'_> {
             let Ok(sql) = self.login.server(&node).await else { continue };
             keeps_logical |= slots::others_have_logical(&sql).await?;
         }
-        self.each(rollout, &self.primary_first(rollout).await?, Task::Revoke { keeps_logical })
-            .await
+        let mut nodes = self.primary_first(rollout).await?;
+        nodes.retain(|it| rollout.stage == Stage::Discarding || !rollout.left.contains(it));
+        self.each(rollout, &nodes, Task::Revoke { keeps_logical }).await
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod conclude;
 mod needs;
+mod nodes;
 mod restarts;
 pub mod start;
 mod tasks;

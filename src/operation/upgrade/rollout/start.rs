@@ -1,18 +1,15 @@
 //! `pgcm upgrade start`: from a running cluster to a highly available copy that follows it, and has the same rows.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use pgcm_postgres::upgrade::{NAME, Sql, settings::all as all_settings};
-use pgcm_system::{clock, error::chain};
+use pgcm_system::clock;
 
 use crate::{
     checks::upgrade::of_state,
     config::Config,
     exit::Exit,
-    manager::{
-        profile,
-        upgrade::{Settings, archive},
-    },
+    manager::upgrade::{Settings, archive},
     model::{
         Check, ClusterView,
         rollout::{Admission, Password, Rollout, Stage, Survey, Task},
@@ -45,6 +42,8 @@ pub struct StartOptions {
     pub port: Option<u16>,
     /// The settings for the archive of the new cluster.
     pub archive: Settings,
+    /// Those that get the new cluster. Empty means all.
+    pub nodes: Vec<String>,
 }
 
 /// What `start` will do.
@@ -88,12 +87,17 @@ impl Coordinator<'_> {
         }
         if options.version.is_some_and(|it| it != open.version)
             || options.port.is_some_and(|it| it != open.interim_port)
+            || !(options.nodes.is_empty()
+                || BTreeSet::from_iter(options.nodes.clone()) == BTreeSet::from_iter(open.nodes()))
         {
             let words = format!(
-                "an upgrade to Postgres {} at port {} has begun",
-                open.version, open.interim_port
+                "an upgrade to Postgres {} at port {} of {} has begun",
+                open.version,
+                open.interim_port,
+                open.nodes().join(", ")
             );
-            return Err(self.refuse(words, "leave out --to and --port, or run: pgcm upgrade abort"));
+            return Err(self
+                .refuse(words, "leave out --to, --port and --nodes, or run: pgcm upgrade abort"));
         }
         self.add(running.filter(|it| it.broken.is_some()).and_then(|it| of_state(Some(it))));
         self.passed()?;
@@ -114,41 +118,10 @@ impl Coordinator<'_> {
         let options = StartOptions {
             version: Some(open.version),
             port: Some(open.interim_port),
+            nodes: open.nodes(),
             ..options.clone()
         };
         self.plan_copy(&stored, config, &options).await
-    }
-
-    /// The survey of each node, beginning with this one. The names come from the cluster manager, because they get the
-    /// password of a superuser.
-    async fn survey_all(
-        &self,
-        config: &Config,
-        mut version: Option<u32>,
-    ) -> Result<Vec<(String, Survey)>, StepError> {
-        let nodes = profile::of(config.manager).setup().nodes(config).await;
-        let refuse = |words: String| {
-            self.refusal(
-                Check::UpgradeMachine.refuse(words, "run this as root on a node of the cluster"),
-            )
-        };
-        let nodes = nodes.map_err(|error| refuse(chain(&*error).to_string()))?;
-        let mut names = Vec::from_iter(nodes.into_iter().map(|it| it.name));
-        if !names.contains(&self.node) {
-            return Err(refuse(format!("the cluster manager knows no node {}", self.node)));
-        }
-        names.sort_by_key(|it| (*it != self.node, it.clone()));
-        let mut surveys = Vec::new();
-        for name in names {
-            match self.survey_of(&name, version).await {
-                Ok(survey) => {
-                    version = Some(survey.version);
-                    surveys.push((name, survey));
-                }
-                Err(error) => self.add([Check::UpgradeMachine.refuse(error.reason, "")]),
-            }
-        }
-        self.passed().map(|()| surveys)
     }
 
     async fn plan_copy(
@@ -158,13 +131,14 @@ impl Coordinator<'_> {
         options: &StartOptions,
     ) -> Result<Plan, StepError> {
         let view = self.published(stored.active.as_ref())?;
-        let surveys = self.survey_all(config, options.version).await?;
+        let nodes = self.survey_all(config, view, options.version, &options.nodes).await?;
+        let (surveys, [others, left]) = (nodes.chosen(), nodes.others_and_left());
         let (own, is_new) = (&surveys[0].1, stored.open_rollout().is_none());
         let is_free =
             |port: &u16| surveys.iter().all(|(_, it)| it.free_ports.contains(port)) || !is_new;
         let port = options
             .port
-            .or_else(|| needs::common_port(&surveys))
+            .or_else(|| needs::common_port(surveys))
             .filter(is_free)
             .ok_or_else(|| {
                 let remedy = format!("name a free one with --port, at most 40 above {}", own.port);
@@ -173,7 +147,7 @@ impl Coordinator<'_> {
                         .refuse("the port for the new cluster is not free on all nodes", remedy),
                 )
             })?;
-        self.add(needs::findings(&surveys).into_iter().filter(|_| is_new));
+        self.add(needs::findings(surveys).into_iter().filter(|_| is_new));
         if !is_new && !self.options.dry_run {
             self.holding(UPGRADE_LOCK, self.remove_unnoted(&own.data)).await?;
         }
@@ -183,7 +157,7 @@ impl Coordinator<'_> {
             archive: Some(options.archive.clone()),
             ..MachineOptions::default()
         };
-        let examined = self.check_before_start(view, &machine, &surveys, is_new).await?;
+        let examined = self.check_before_start(view, &machine, surveys, is_new).await?;
         let password =
             self.login.password.as_ref().ok().and_then(|it| Password::try_from(it.clone()).ok());
         let admission = Admission {
@@ -193,9 +167,9 @@ impl Coordinator<'_> {
             password: password.ok_or_else(|| {
                 StepError::failed("this machine has no random numbers for a password")
             })?,
-            needs_logical: surveys.iter().any(|(_, it)| !it.is_logical),
+            needs_logical: nodes.all.iter().any(|(_, it)| !it.is_logical),
             limits: needs::raised(
-                &surveys,
+                &nodes.all,
                 examined.databases.len().try_into().unwrap_or(u32::MAX),
             ),
         };
@@ -207,11 +181,12 @@ impl Coordinator<'_> {
             usual_port: own.port,
             interim_port: port,
             first: self.node.clone(),
-            others: surveys[1..].iter().map(|(name, _)| name.clone()).collect(),
+            others,
+            left,
             failure: None,
         };
         let steps =
-            if is_new { steps(&rollout, &admission, &examined, &surveys) } else { Vec::new() };
+            if is_new { steps(&rollout, &admission, &examined, surveys) } else { Vec::new() };
         Ok(Plan { steps, known: stored.rollout.clone(), rollout, copy: Some((admission, machine)) })
     }
 
@@ -397,6 +372,10 @@ fn steps(
         rollout.nodes().join(", ")
     ));
     steps.extend(later);
+    steps
+        .extend((!rollout.left.is_empty()).then(|| {
+            format!("at `finish`: stop Postgres on {} for good", rollout.left.join(", "))
+        }));
     steps.push(format!("at `finish`: move it to port {usual_port} with a rolling restart, and take the role and the settings back"));
     steps
 }

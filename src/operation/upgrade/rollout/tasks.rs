@@ -106,8 +106,8 @@ impl Coordinator<'_> {
         task: Task,
     ) -> Result<(), StepError> {
         for node in nodes {
-            let order =
-                Order { task: task.clone(), rollout: rollout.id, is_first: *node == rollout.first };
+            let (is_first, is_left) = (*node == rollout.first, rollout.left.contains(node));
+            let order = Order { task: task.clone(), rollout: rollout.id, is_first, is_left };
             self.until_signal(self.insist(node, &order)).await?;
         }
         Ok(())
@@ -117,20 +117,34 @@ impl Coordinator<'_> {
         self.each(rollout, std::slice::from_ref(&rollout.first), task).await
     }
 
-    /// All nodes, beginning with the primary that clients use.
+    /// All nodes of the old cluster, beginning with the primary that clients use.
     pub(super) async fn primary_first(&self, rollout: &Rollout) -> Result<Vec<String>, StepError> {
-        let (active, mut nodes) = (self.store.upgrade().await?.active, rollout.nodes());
+        let (active, mut nodes) = (self.store.upgrade().await?.active, rollout.all());
         nodes.sort_by_key(|node| active.as_ref().is_none_or(|it| it.primary.name != *node));
         Ok(nodes)
     }
 
-    /// What an upgrade to `version` would find on `node`.
+    /// Why each node of the `rollout` that cannot do its tasks now cannot.
+    pub(super) async fn absences(&self, rollout: &Rollout) -> Vec<StepError> {
+        let mut all = Vec::new();
+        for node in rollout.all() {
+            all.extend(
+                self.survey_of(&node, Some(rollout.version), rollout.left.contains(&node))
+                    .await
+                    .err(),
+            );
+        }
+        all
+    }
+
+    /// What an upgrade to `version` would find on `node`, which gets no part of the new cluster if it `is_left`.
     pub(super) async fn survey_of(
         &self,
         node: &str,
         version: Option<u32>,
+        is_left: bool,
     ) -> Result<Survey, StepError> {
-        let order = Order { task: Task::Survey { version }, rollout: 0, is_first: false };
+        let order = Order { task: Task::Survey { version }, rollout: 0, is_first: false, is_left };
         match self.until_signal(self.insist(node, &order)).await? {
             Answer::Surveyed(survey) => Ok(survey),
             _ => Err(StepError::failed(format!("{node} has not described itself"))),
