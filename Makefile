@@ -69,7 +69,7 @@ onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOU
 twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating" EVENTS="name …" SEED=1 OLD=commit
 	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating); do docker/twins $$it || status=1; done; exit $$status
 
-rollout: setup ## a major upgrade in three commands; WHAT="next kills" CLUSTER=patroni
+rollout: setup ## a major upgrade in three commands; WHAT="next kills moves machines times" CLUSTER=patroni
 	@docker/rollout $(or $(WHAT),next)
 
 upgrade: setup ## a major upgrade with `prepare`; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest MACHINES=new

@@ -49,13 +49,6 @@ begin() {
   make_cluster
 }
 
-# A free address next to those of the nodes.
-floating_address() {
-  local first
-  first=$(subnet=$(network_subnet) address pg01)
-  echo "${first%.*}.$((${first##*.} + 10))"
-}
-
 # put NODE FILE: writes its input there.
 put() { in_node "$1" install -D -m 0644 /dev/stdin "$2"; }
 

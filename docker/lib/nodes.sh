@@ -20,6 +20,13 @@ make_network() {
 
 network_subnet() { docker network inspect --format '{{(index .IPAM.Config 0).Subnet}}' "$network"; }
 
+# A free address next to those of the nodes.
+floating_address() {
+  local first
+  first=$(subnet=$(network_subnet) address pg01)
+  echo "${first%.*}.$((${first##*.} + 10))"
+}
+
 # The address of a node: the address of the subnet plus 10 and its number. app01 counts as 4.
 address() {
   local base=${subnet%/*} offset=14

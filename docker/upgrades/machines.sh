@@ -1,10 +1,10 @@
-# The new cluster on machines of its own, as "On new machines" in the guide says. etcd stays on the old ones.
+# Three more machines, and a second cluster on them that `pgcm upgrade prepare` makes. etcd stays on the old ones.
 # shellcheck shell=bash
 
 old_nodes=(pg01 pg02 pg03)
 new_nodes=(pg11 pg12 pg13)
 
-# Boots them, and sets pgcm up by hand, because they cannot join.
+# boot_machines COMMAND: runs it with the names of an old machine and of the new one that is to be like it.
 boot_machines() (
   # shellcheck source=docker/lib/files.sh
   . docker/lib/files.sh
@@ -26,8 +26,7 @@ boot_machines() (
     eventually in_node "$node" systemctl is-active --quiet basic.target
     old=pg0${node#pg1}
     printf 's/\\b%s\\b/%s/g\n' "$old" "$node" "$(address "$old")" "$(address "$node")" >> "$work_dir/renumber"
-    copy_setup "$old" "$node"
-    give_certificate "$node"
+    "$1" "$old" "$node"
   done
   for node in "${nodes[@]}"; do
     for host in "${new_nodes[@]}"; do echo "$(address "$host") $host"; done | in_node "$node" sh -c 'cat >> /etc/hosts'
@@ -37,6 +36,7 @@ boot_machines() (
 copy_setup() {
   in_node "$1" tar -C /etc -c --ignore-failed-read --exclude={joined.json,ca} pgsql-cluster-manager pgbouncer patroni corosync \
     | in_node "$2" tar -C /etc -x
+  give_certificate "$2"
 }
 
 # Prints a script for sed that turns names, addresses and paths of the old cluster into those of the new one.
@@ -57,7 +57,7 @@ add_machines() {
   [ "$kind" != patroni ] || files[1]=/etc/patroni/config.yml
   say "booting ${new_nodes[*]}"
   use_machines
-  boot_machines
+  boot_machines copy_setup
   for node in "${new_nodes[@]}"; do in_node "$node" sed -i -E "$(renaming)" "${files[@]}"; done
 }
 

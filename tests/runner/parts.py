@@ -110,8 +110,10 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
-        Part("rollout-pacemaker", "make rollout WHAT='kills next'"),
-        Part("rollout-patroni", "make rollout WHAT='kills next' CLUSTER=patroni"),
+        Part("rollout-pacemaker", "make rollout WHAT='kills moves'"),
+        Part("rollout-patroni", "make rollout WHAT='kills moves' CLUSTER=patroni"),
+        Part("rollout-machines-pacemaker", "make rollout WHAT=machines"),
+        Part("rollout-machines-patroni", "make rollout WHAT=machines CLUSTER=patroni"),
         Part("upgrade-pacemaker", "make upgrade WHAT='drivers again maintenance faults'"),
         Part(
             "upgrade-patroni",
@@ -170,6 +172,7 @@ def benchmarks() -> list[Part]:
         Part("upgrades-newest-pacemaker", f"{switches} FROM=newest"),
         Part("upgrades-newest-patroni", f"{switches} FROM=newest CLUSTER=patroni"),
         Part("upgrades-large", f"{switches} TABLES=1000 MEGABYTES=1000"),
+        Part("upgrades-start", "make rollout PROFILE=release CLUSTER=patroni WHAT=times"),
         Part("goals-unit", "make unit NEXTEST_TEST_THREADS=1"),
         Part(
             "goals-servers",
