@@ -57,6 +57,8 @@ contents:
   - { src: config/pgcm-hand-over@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-upgrade.socket, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-upgrade@.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-upgrade-finish@.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-upgrade-finish@.timer, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-upgrade-patroni@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-quickack.service, dst: /usr/lib/systemd/system/ }
   # Files of `systemctl edit` are read after this one, because of its number.

@@ -47,7 +47,11 @@ begin() {
   work_dir=$(mktemp -d /var/tmp/pgcm-layout.XXXXXX)
   trap 'status=$?; rm -rf "$work_dir"; finish_cluster "$status"' EXIT
   make_cluster
+  adjust
 }
+
+# What a layout changes in the cluster of the one that it builds on.
+adjust() { :; }
 
 # put NODE FILE: writes its input there.
 put() { in_node "$1" install -D -m 0644 /dev/stdin "$2"; }

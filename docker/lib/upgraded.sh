@@ -8,10 +8,11 @@ usual() {
   for node in "${pg_nodes[@]}"; do
     in_node "$node" sh -c 'pg_lsclusters --no-header | sed "s/,recovery//" | tr -s " "; ls /etc/pgsql-cluster-manager /etc/systemd/system
       systemctl list-units --plain --no-legend "pgcm-[hps]*" "patroni*" "pgcm-upgrade-*" | cut -d" " -f1
-      find /etc/systemd/system -type l -printf "%P\n" | sort; ls -A /var/lib/pgcm 2> /dev/null; ls /var/lib/postgresql'
+      find /etc/systemd/system -type l -printf "%P\n" | sort; ls -A /var/lib/pgcm 2> /dev/null; ls /var/lib/postgresql
+      find /var/lib/postgresql -maxdepth 3 \( -path "*/wal/*" -prune -o -name pg_wal \) -printf "%p %l\n"'
     as_postgres "$node" psql -XAt -c 'SELECT rolname FROM pg_roles WHERE oid = 10 OR oid >= 16384 ORDER BY 1' \
       -c 'SELECT type, database, user_name, address, auth_method FROM pg_hba_file_rules' \
-      -c "SELECT name, setting FROM pg_settings WHERE name ~ '^(port|wal_level|max_(slot_wal|wal_send|replication_sl).*|data_directory|hba_file)$'"
+      -c "SELECT name, setting FROM pg_settings WHERE name ~ '^(port|wal_level|max_(slot_wal|wal_send|replication_sl).*|data_directory|hba_file|log_min_duration_statement)$'"
   done | sed -E "/patroni@|pgpass|^host/! s/\b$1\b/VERSION/g" | uniq
 }
 

@@ -83,7 +83,7 @@ impl Flaw {
                  there, so that they are copied again",
             ),
             Self::OfUpgrade => String::from(
-                "they belong to the major upgrade, which a failover would break. From Postgres 16 on, the supervise there \
+                "they belong to the major upgrade, which a failover would break. From Postgres 16.10 and 17.6 on, the supervise there \
                  makes a spare slot, which takes half a minute once replication has caught up. Otherwise finish or abort \
                  the upgrade first",
             ),

@@ -196,6 +196,8 @@ pub struct Measured {
     pub next_transaction: u64,
     /// The position in this cluster's WAL before which the other one needs no commit.
     pub confirmed: u64,
+    /// Only of the passive cluster: the position in the other one's WAL of the last commit that it has.
+    pub applied: u64,
 }
 
 impl Measured {

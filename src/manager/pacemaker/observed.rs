@@ -87,9 +87,13 @@ pub(super) fn observation(view: &PacemakerView) -> Observation {
 
 fn member(view: &PacemakerView, node: &Node) -> Member {
     let runs = view.instance(&node.name).is_some();
-    // A node that only votes has no attribute of the resource. PAF sets only the promotion score.
+    // A node that only votes is banned, and has at most the mark that a primary gives each node which does not stream. PAF
+    // sets only the promotion score.
+    let is_banned = view.bans.iter().any(|it| it.node == node.name && !is_leftover(&it.id));
     let had_postgres = node.attributes.contains_key(&format!("master-{}", view.resource))
-        || ["status", "data-status"].iter().any(|name| attribute(view, node, name).is_some());
+        || attribute(view, node, "status").is_some()
+        || attribute(view, node, "data-status")
+            .is_some_and(|it| !(is_banned && it == "DISCONNECT"));
     Member {
         name: node.name.clone(),
         address: attribute(view, node, "address").and_then(|address| address.parse().ok()),

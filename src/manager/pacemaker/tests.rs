@@ -139,6 +139,13 @@ fn another_postgres_on_the_same_nodes_changes_nothing() {
         view.nodes.push(other);
         let seen = observation(&view);
         assert!(!seen.member("pg04").expect("a node").is_stopped, "{name}");
+
+        let mark = (format!("{}-data-status", view.resource), "DISCONNECT".to_owned());
+        view.nodes.last_mut().unwrap().attributes.extend([mark]);
+        assert!(observation(&view).member("pg04").unwrap().is_stopped, "{name}");
+        view.bans
+            .push(pgcm_pacemaker::crm_mon::Ban { id: "only-votes".into(), node: "pg04".into() });
+        assert!(!observation(&view).member("pg04").unwrap().is_stopped, "{name}");
     }
 }
 

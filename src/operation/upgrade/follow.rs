@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::link;
+use pgcm_postgres::upgrade::{link, spare};
 use pgcm_system::poll::Poller;
 use tokio::time::{Instant, sleep};
 
@@ -61,6 +61,15 @@ impl Upgrader {
             let Some((spare, view)) = upgrade.spare(side).zip(view) else { continue };
             for node in self.login.standbys(&view) {
                 let sql = self.login.server(&node).await?;
+                if !spare::is_possible(&sql).await? {
+                    let words = format!(
+                        "a failover to {} would break the upgrade, because its Postgres {} is too old for a spare slot",
+                        node.name, sql.version
+                    );
+                    self.add([Check::LogicalSlots
+                        .warn(words, "install the newest minor release, and run: pgcm restart")]);
+                    continue;
+                }
                 while !spare.exists(&sql).await? {
                     if !poller.again().await {
                         let words = format!(

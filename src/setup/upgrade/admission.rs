@@ -130,11 +130,16 @@ impl Node {
             .await?)
     }
 
-    pub(super) async fn revoke(&self, keeps_logical: bool) -> Result<(), ManagerError> {
+    /// Drops the slots of the upgrade that this node still has. Returns its session.
+    pub(super) async fn drop_slots(&self) -> Result<Sql, ManagerError> {
         let sql = self.postgres().await?;
-        drop_role(&sql).await?;
+        Ok(slots::drop_all(&sql).await.map(|()| sql)?)
+    }
+
+    pub(super) async fn revoke(&self, keeps_logical: bool) -> Result<(), ManagerError> {
         // With a lower `wal_level`, Postgres would not start while it has a logical slot.
-        slots::drop_all(&sql).await?;
+        let sql = self.drop_slots().await?;
+        drop_role(&sql).await?;
         let keeps_logical = keeps_logical || slots::others_have_logical(&sql).await?;
         self.manager(&Task::Revoke { keeps_logical }).await?;
         if sql

@@ -18,7 +18,7 @@ use crate::{
     operation::upgrade::machine::accepts,
     setup::upgrade::{
         Node,
-        settings_file::{self, Line, has_settings},
+        settings_file::{self, Line, has_settings, value},
     },
 };
 
@@ -155,35 +155,48 @@ impl Node {
         };
         if !self.record.has_carried {
             self.site().as_user(carry).await?;
-            if !self.host.is_first {
-                self.carry_altered(Time::Interim).await?;
-            }
+            self.carry_altered(Time::Interim).await?;
             self.record.has_carried = true;
         }
         self.save()
     }
 
-    /// Adds what `ALTER SYSTEM` has set on this node of the old cluster. The new one begins with the values of the old primary,
-    /// and its own primary keeps them for as long as it is one, so that clients see no change.
+    /// Gives the new cluster what `ALTER SYSTEM` has set on this node of the old one. It begins with the values of the old
+    /// primary. The first node keeps those until the end, so that clients see no change in a switch.
     pub(super) async fn carry_altered(&self, time: Time) -> Result<(), ManagerError> {
-        let layout = &self.record.layout;
+        let (layout, first) = (&self.record.layout, self.site().directory().join(ALTERED));
         let old = if time == Time::Final {
             layout.data.retired(layout.from)
         } else {
             layout.data.old.clone()
         };
         let carry = async {
-            let (own, file) = (
-                files::read_commented(&old.join(ALTERED)).unwrap_or_default(),
-                layout.data.at(time).join(ALTERED),
-            );
-            let own = converted(&own, layout).await;
-            let own = if time == Time::Final { layout.unswapped(&own) } else { own };
+            let file = layout.data.at(time).join(ALTERED);
             let text = files::read_commented(&file)?;
-            let is_ours = |name: &str| self.record.altered.contains_key(name);
+            if time == Time::Interim && self.host.is_first {
+                return Ok(files::replace_with_mode(
+                    &first,
+                    text,
+                    Owner::Writer,
+                    Some(Permissions::from_mode(0o600)),
+                )?);
+            }
+            let own =
+                converted(&files::read_commented(&old.join(ALTERED)).unwrap_or_default(), layout)
+                    .await;
+            let (own, first) = match time {
+                Time::Interim => (own, text.clone()),
+                Time::Final => {
+                    (layout.unswapped(&own), layout.unswapped(&files::read_commented(&first)?))
+                }
+            };
+            // What the operator has set since then stays.
+            let stays = |name: &str| {
+                self.record.altered.contains_key(name) || value(&first, name) != value(&text, name)
+            };
             Ok::<_, ManagerError>(files::replace(
                 &file,
-                settings_file::merged(&text, &own, is_ours),
+                settings_file::merged(&text, &own, stays),
                 Owner::Writer,
             )?)
         };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use pgcm_postgres::pid_file::PidFile;
-use pgcm_system::{clock, files, proc, root::make_directory_for};
+use pgcm_system::{files, proc, root::make_directory_for};
 
 use crate::{
     machine::{MachineError, systemd},
@@ -188,12 +188,18 @@ pub(super) async fn delete(site: &Site<'_>, directories: &[PathBuf]) -> Result<(
 }
 
 /// Frees the places of the new cluster's data and WAL, unless it `is_deleted` anyway. Returns where they are now.
-fn put_aside(layout: &Layout, is_deleted: bool) -> Result<Vec<PathBuf>, MachineError> {
-    let (end, mut all) = (format!(".aborted-{}", clock::unix_ms() / 1000), Vec::new());
+fn put_aside(
+    layout: &Layout,
+    rollout: u64,
+    is_deleted: bool,
+) -> Result<Vec<PathBuf>, MachineError> {
+    let (end, mut all) = (format!(".aborted-{}", rollout / 1000), Vec::new());
     for Directory { interim, .. } in [&layout.data].into_iter().chain(&layout.wal) {
-        let aside = Some(files::beside(interim, &end)).filter(|_| !is_deleted && interim.exists());
-        aside.iter().try_for_each(|it| rename(interim, it))?;
-        all.push(aside.unwrap_or_else(|| interim.clone()));
+        let aside = files::beside(interim, &end);
+        if !is_deleted && interim.exists() {
+            rename(interim, &aside)?;
+        }
+        all.push(if aside.exists() { aside } else { interim.clone() });
     }
     if let [data, wal] = &all[..]
         && let link = data.join("pg_wal")
@@ -207,14 +213,18 @@ fn put_aside(layout: &Layout, is_deleted: bool) -> Result<Vec<PathBuf>, MachineE
 }
 
 /// Takes the cluster that was given up out of the way, or `deletes` it. Returns the directories that are left of it.
-pub(super) async fn give_up(site: &Site<'_>, deletes: bool) -> Result<Vec<PathBuf>, ManagerError> {
+pub(super) async fn give_up(
+    site: &Site<'_>,
+    rollout: u64,
+    deletes: bool,
+) -> Result<Vec<PathBuf>, ManagerError> {
     let layout = site.layout;
     stop_temporary(site).await?;
     let mut gone = vec![work_directory(&layout.data.interim)];
     let set_aside = async {
         if site.phase == Phase::Discarded {
             gone.extend(layout.config.iter().map(|it| it.interim.clone()));
-            return put_aside(layout, deletes);
+            return put_aside(layout, rollout, deletes);
         }
         // The configuration of an archiver may name the directory as it was called.
         let has_archive = !archive::wanted(layout.data.last()).is_empty();
@@ -255,7 +265,8 @@ mod tests {
             }
             let layout = Layout { data, wal: Some(wal), ..Layout::default() };
             move_wal(&layout).and_then(|()| move_wal(&layout)).unwrap();
-            let [data, wal] = &put_aside(&layout, false).unwrap()[..] else { panic!() };
+            put_aside(&layout, 7000, false).unwrap();
+            let [data, wal] = &put_aside(&layout, 7000, false).unwrap()[..] else { panic!() };
             assert_eq!(fs::read_link(data.join("pg_wal")).unwrap(), *wal);
             assert_eq!(fs::read_to_string(wal.join("archive_status/1")).unwrap(), "one");
             assert_eq!(

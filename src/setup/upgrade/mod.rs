@@ -19,6 +19,7 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
+use pgcm_postgres::upgrade::spare;
 use pgcm_system::{error::chain, files, poll::Poller, user::Identity};
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +36,8 @@ use crate::{
     },
     model::{
         invitation,
-        rollout::{Admission, Answer, Order, Request, Task},
-        upgrade::{Side, State},
+        rollout::{Admission, Answer, Order, Request, Stage, Task},
+        upgrade::State,
     },
     wiring,
 };
@@ -54,8 +55,8 @@ enum TaskError {
     Order(Phase),
     #[error("{0} is no node of this cluster; run `pgcm upgrade start` on one")]
     Stranger(String),
-    #[error("clients use the {0} cluster, so pgcm does not stop it")]
-    InUse(Side),
+    #[error("the upgrade is at another point, so pgcm stops no cluster; see: pgcm upgrade status")]
+    Unwanted,
 }
 
 /// What an upgrade has found and changed on this node.
@@ -196,15 +197,14 @@ fn phases(task: &Task, is_left: bool) -> (&'static [Phase], Option<Phase>) {
         Task::Survey { .. } | Task::Admit(_) => (&[Admitted], None),
         Task::Discard => (&[Admitted, Configured, Discarded], Some(Discarded)),
         Task::Revoke { .. } => (&[Discarded, Adopted, Returned], None),
-        Task::Pause | Task::Release if is_left => (&[Admitted, Retired], None),
-        Task::Retire if is_left => (&[Admitted, Retired], Some(Retired)),
+        Task::Configure => (&[Admitted, Configured], Some(Configured)),
+        Task::Retire => (&[Configured, Retired], Some(Retired)),
+        Task::Pause => (&[Configured, Retired, Adopted], None),
+        Task::Release if is_left => (&[Retired], None),
         Task::Clean { .. } if is_left => (&[Discarded, Retired, Cleaned], None),
         _ if is_left => (&[], None),
-        Task::Configure => (&[Admitted, Configured], Some(Configured)),
         Task::Copy | Task::Launch => (&[Configured], None),
-        Task::Retire => (&[Configured, Retired], Some(Retired)),
         Task::Hold => (&[Retired], None),
-        Task::Pause => (&[Configured, Retired, Adopted], None),
         Task::Adopt => (&[Retired, Adopted], Some(Adopted)),
         Task::Rename | Task::Release => (&[Adopted], None),
         Task::Watch | Task::Return => (&[Adopted, Returned], None),
@@ -228,17 +228,23 @@ impl Node {
         self.host.manager.carry_out(&self.site(), task).await
     }
 
-    /// Fails if `task` would stop the cluster that clients use. The caller may have lost its lock long ago.
-    async fn check_unused(&self, task: &Task) -> Result<(), ManagerError> {
-        let upgrade = wiring::store(&self.host.config)?.upgrade().await?.upgrade;
-        let version = Some(self.record.layout.to);
-        let upgrade = upgrade.filter(|it| it.new.as_ref().map(|it| it.version) == version);
-        match (task, upgrade.map(|it| it.state)) {
-            (Task::Retire | Task::Pause, Some(State::Finished))
-            | (Task::Discard, None | Some(State::Aborted)) => Ok(()),
-            (Task::Retire | Task::Pause, _) => Err(TaskError::InUse(Side::Old).into()),
-            _ => Err(TaskError::InUse(Side::New).into()),
+    /// Fails if `task` would stop or pause a cluster, and etcd does not ask for that. The caller may have lost its lock long ago.
+    async fn check_wanted(&self, task: &Task) -> Result<(), ManagerError> {
+        if !matches!(task, Task::Pause | Task::Retire | Task::Discard) {
+            return Ok(());
         }
+        let stored = wiring::store(&self.host.config)?.upgrade().await?;
+        let version = Some(self.record.layout.to);
+        let upgrade = stored.upgrade.filter(|it| it.new.as_ref().map(|it| it.version) == version);
+        let stage = stored.rollout.map(|it| it.stage);
+        let is_wanted = match (task, upgrade.map(|it| it.state)) {
+            (Task::Discard, None | Some(State::Aborted)) => stage == Some(Stage::Discarding),
+            (Task::Pause | Task::Retire, Some(State::Finished)) => {
+                stage.is_some_and(Stage::is_unmanaged)
+            }
+            _ => false,
+        };
+        if is_wanted { Ok(()) } else { Err(TaskError::Unwanted.into()) }
     }
 
     async fn carry_out(mut self, task: &Task) -> Result<(), ManagerError> {
@@ -246,11 +252,7 @@ impl Node {
         if !allowed.contains(&self.record.phase) {
             return Err(TaskError::Order(self.record.phase).into());
         }
-        if matches!(task, Task::Pause | Task::Retire | Task::Discard)
-            && self.record.phase <= Phase::Configured
-        {
-            self.check_unused(task).await?;
-        }
+        self.check_wanted(task).await?;
         self.record.phase = next.unwrap_or(self.record.phase);
         self.save()?;
         match task {
@@ -263,13 +265,12 @@ impl Node {
                 Ok(self.record.changes.start_units().await?)
             }
             Task::Pause => {
-                self.start_timer().await?;
+                self.set_timer(true).await?;
                 self.manager(task).await
             }
             Task::Release => {
                 self.manager(task).await?;
-                self.stop_timer().await;
-                Ok(())
+                Ok(self.set_timer(false).await?)
             }
             Task::Retire if self.record.is_left => self.depart().await,
             Task::Retire => self.retire().await,
@@ -277,7 +278,6 @@ impl Node {
             Task::Watch => self.watch().await,
             Task::Revoke { keeps_logical } => self.revoke(*keeps_logical).await,
             Task::Return => self.return_port().await,
-            Task::Discard if self.record.is_left => Ok(()),
             Task::Discard => self.discard().await,
             Task::Clean { deletes } => self.clean(*deletes).await,
             Task::Survey { .. } | Task::Copy | Task::Hold | Task::Rename => {
@@ -288,6 +288,9 @@ impl Node {
 
     async fn configure(&mut self) -> Result<(), ManagerError> {
         directories::create_state(&self.site())?;
+        if self.record.is_left {
+            return Ok(());
+        }
         self.carry_configuration().await?;
         self.write_units().await?;
         self.manager(&Task::Configure).await
@@ -339,19 +342,29 @@ impl Node {
     }
 
     async fn discard(&self) -> Result<(), ManagerError> {
-        self.stop_second_hand_over().await?;
-        self.manager(&Task::Discard).await?;
-        self.stop_second_units().await?;
-        directories::stop_copies(&self.site()).await
+        if !self.record.is_left {
+            self.stop_second_hand_over().await?;
+            self.manager(&Task::Discard).await?;
+            self.stop_second_units().await?;
+            directories::stop_copies(&self.site()).await?;
+        }
+        // Once any node has lowered `wal_level` for all, a Postgres with a logical slot would not start.
+        if self.record.layout.from >= spare::SINCE {
+            self.drop_slots().await.map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     async fn clean(&mut self, deletes: bool) -> Result<(), ManagerError> {
         if self.record.phase != Phase::Cleaned {
             self.manager(&Task::Clean { deletes }).await?;
+            self.set_timer(false).await?;
             self.remove_units().await?;
             files::remove(&self.host.place.upgrade_password())?;
             if !(self.record.is_left && self.record.phase == Phase::Discarded) {
-                let given_up = directories::give_up(&self.site(), deletes).await?;
+                let given_up =
+                    directories::give_up(&self.site(), self.record.rollout, deletes).await?;
                 self.record.kept.extend(given_up);
             }
             self.record.phase = Phase::Cleaned;

@@ -88,16 +88,25 @@ pub(super) fn for_new_cluster(text: &str, layout: &Layout, unknown: &[String]) -
     })
 }
 
-/// The `text` with the values that `own` sets, except the port, those of the archive, and those that it `skips`.
-pub(super) fn merged(text: &str, own: &str, skips: impl Fn(&str) -> bool) -> String {
-    let is_wanted = |Line { name, .. }: &Line<'_>| {
-        name != "port" && !archive::NAMES.contains(&&**name) && !skips(name)
+/// The value that `text` gives the setting `name`.
+pub(super) fn value(text: &str, name: &str) -> Option<String> {
+    text.lines().filter_map(Line::parse).rfind(|it| it.name == name).map(|it| it.value)
+}
+
+/// The `text` with the settings of `own` in place of its own. The port, the archive, replication and each name that `stays`
+/// are left as they are.
+pub(super) fn merged(text: &str, own: &str, stays: impl Fn(&str) -> bool) -> String {
+    let stays = |Line { name, .. }: &Line<'_>| {
+        name == "port"
+            || archive::NAMES.contains(&&**name)
+            || OF_REPLICATION.iter().any(|it| name.starts_with(it))
+            || stays(name)
     };
-    let own = Vec::from_iter(own.lines().filter_map(Line::parse).filter(is_wanted));
-    let stays =
-        |line: &&str| Line::parse(line).is_none_or(|it| own.iter().all(|new| new.name != it.name));
-    let added = own.iter().map(|it| settings::line(&it.name, &it.value));
-    text.lines().filter(stays).map(|it| format!("{it}\n")).chain(added).collect()
+    let kept = text.lines().filter(|line| Line::parse(line).is_none_or(|it| stays(&it)));
+    let added = own.lines().filter_map(Line::parse).filter(|it| !stays(it));
+    kept.map(|it| format!("{it}\n"))
+        .chain(added.map(|it| settings::line(&it.name, &it.value)))
+        .collect()
 }
 
 /// The `text` with the directories of the new cluster in place of the old ones.
@@ -124,7 +133,7 @@ mod tests {
         let text = "# altered\nwork_mem = '1MB'\njit = 'off'\narchive_command = 'new'";
         let own = "Work_mem = '2MB'\narchive_command = 'true'\nwal_level = 'logical'\n# port = 1\n";
         let once = merged(text, own, |name| name == "wal_level");
-        assert_eq!(once, "# altered\njit = 'off'\narchive_command = 'new'\nwork_mem = '2MB'\n");
+        assert_eq!(once, "# altered\narchive_command = 'new'\nwork_mem = '2MB'\n");
         assert_eq!(merged(&once, own, |name| name == "wal_level"), once);
     }
 

@@ -184,7 +184,9 @@ impl Host {
             ..Layout::default()
         };
         let places = if self.is_left {
-            places
+            let wal =
+                self.user.during(async { place_of_wal(&local.data, (from, places.to)) }).await?;
+            Layout { wal: wal.ok().flatten().map(|it| same(&it.old)), ..places }
         } else {
             self.user.during(async { with_new_places(places, version) }).await??
         };
@@ -307,7 +309,10 @@ fn warnings(layout: &Layout, kept: &[PathBuf]) -> Vec<String> {
         )
     });
     let left = kept.iter().filter(|it| it.exists()).map(|it| format!("the last upgrade has left {}, which `--delete-data` no longer deletes after this `start`", it.display()));
-    moved.chain(left).collect()
+    let apart = fs::read_link(old.join("pg_wal")).ok().filter(|_| layout.wal.is_none());
+    let apart =
+        apart.map(|it| format!("`--delete-data` will not delete the old WAL in {}", it.display()));
+    moved.chain(left).chain(apart).collect()
 }
 
 /// Where the new cluster is, for people.

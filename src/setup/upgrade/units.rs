@@ -165,36 +165,15 @@ impl Node {
         Ok(())
     }
 
-    fn timer(&self) -> String {
-        format!("pgcm-upgrade-finish-{}", self.host.second.name())
-    }
-
-    /// Lets this node go on with `finish` once a minute, as far as the cluster manager does not act. That does nothing while
-    /// another command is at work.
-    pub(super) async fn start_timer(&self) -> Result<(), ManagerError> {
-        if systemctl(&["is-active", &format!("{}.timer", self.timer())]).await.is_ok() {
-            return Ok(());
+    /// While the timer `is_on`, this node completes the part of `finish` in which the cluster manager does not act.
+    pub(super) async fn set_timer(&self, is_on: bool) -> Result<(), MachineError> {
+        let timer = format!("pgcm-upgrade-finish@{}.timer", self.host.second.name());
+        // It runs with the configuration of the second supervise.
+        if is_on && !self.record.is_left {
+            systemctl(&["enable", "--no-reload", "--now", &timer]).await
+        } else {
+            disable(&timer).await
         }
-        let (program, config, unit) = (
-            std::env::current_exe()?,
-            self.host.place.config(),
-            format!("--unit={}", self.timer()),
-        );
-        let (program, config) = (program.to_string_lossy(), config.to_string_lossy());
-        let options = [
-            &unit,
-            "--collect",
-            "--on-active=1min",
-            "--on-unit-inactive=1min",
-            "--timer-property=AccuracySec=1s",
-        ];
-        let command = [&program, "--config-file", &config, "upgrade", "finish", "--only-unmanaged"];
-        Ok(systemd::detach(&options, &command, systemd::LIMIT).await?)
-    }
-
-    pub(super) async fn stop_timer(&self) {
-        // A reboot has removed it.
-        let _ = systemctl(&["stop", &format!("{}.timer", self.timer())]).await;
     }
 
     pub(super) async fn remove_units(&self) -> Result<(), MachineError> {

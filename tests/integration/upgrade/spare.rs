@@ -1,5 +1,7 @@
 //! The spare slot, from which a new primary makes the slots of the upgrade again.
 
+use std::process::Command;
+
 use pgcm_postgres::{
     lsn::Lsn,
     upgrade::{
@@ -7,6 +9,7 @@ use pgcm_postgres::{
         spare::{self, Spare},
     },
 };
+use pgcm_testing::Says;
 
 use super::{
     server::{Server, versions},
@@ -99,4 +102,42 @@ async fn supervise_replaces_lost_slots_and_no_row_is_missing_or_double() {
     world.done(&["abort", "--yes"]).await;
     world.is_clean().await;
     world.old.has_all(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_that_loses_a_commit_of_the_subscriber_breaks_the_upgrade() {
+    let mut world = World::old().await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    world.done(&["switch"]).await;
+    let has_spare = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'spare$'";
+    eventually("the primary has a spare slot", async || {
+        world.new().sql("postgres", has_spare).await == "1"
+    })
+    .await;
+    // A base backup leaves out all slots.
+    let behind = world.new().copy();
+    let slots = std::fs::read_dir(world.new().data.join("pg_replslot")).unwrap().flatten();
+    for slot in slots.filter(|it| spare::is_usable(it.file_name().to_str().unwrap())) {
+        let copied =
+            Command::new("cp").arg("-a").arg(slot.path()).arg(behind.join("pg_replslot")).status();
+        assert!(copied.unwrap().success());
+    }
+    world.new().sql("app", "INSERT INTO ledger DEFAULT VALUES").await;
+    eventually("the subscriber has it", async || {
+        world.old.sql("app", "SELECT count(*) FROM ledger").await == "1"
+    })
+    .await;
+    world.new.as_mut().unwrap().fail_over_to(&behind).await;
+    world.becomes("broken").await;
+    assert!(
+        world
+            .refused(&["switch", "--back"])
+            .await
+            .says("has lost commits which the other cluster has")
+    );
+    eventually("the spare slot is gone", async || {
+        world.new().sql("postgres", has_spare).await == "0"
+    })
+    .await;
 }

@@ -18,6 +18,10 @@ use crate::{
 pub const SINCE: u32 = 16;
 const USABLE: &str = "spare";
 const UNRIPE: &str = "seed";
+/// Through feedback without a physical slot, the slot of a standby keeps the primary from cleaning up any table. So it must
+/// not grow old.
+const IS_HARMFUL: &str = "(pg_is_in_recovery() AND current_setting('hot_standby_feedback')::bool
+                           AND current_setting('primary_slot_name') = '' AND age(catalog_xmin) > 200000)";
 
 /// Whether the slot with this `name` can replace those of an upgrade.
 pub fn is_usable(name: &str) -> bool {
@@ -27,6 +31,13 @@ pub fn is_usable(name: &str) -> bool {
 /// Whether the slot with this `name` is a spare one, or will be. It serves only its own node.
 pub fn is_any(name: &str) -> bool {
     is_usable(name) || (name.starts_with(PREFIX) && name.ends_with(UNRIPE))
+}
+
+/// Whether the standby of `sql` can make one. In earlier minor releases nothing can end a session that waits for a new slot,
+/// so it could keep the standby from stopping, or from being promoted.
+pub async fn is_possible(sql: &Sql) -> Answer<bool> {
+    let version: u32 = sql.value("SHOW server_version_num").await?;
+    Ok(matches!(version, 160_010..170_000 | 170_006..))
 }
 
 /// The spare slot of one upgrade.
@@ -65,7 +76,7 @@ impl Spare {
         self.drop_useless(sql).await?;
         let any =
             format!("SELECT FROM pg_replication_slots WHERE slot_name IN ('{name}', '{seed}')");
-        if !sql.finds(&any).await? {
+        if !sql.finds(&any).await? && is_possible(sql).await? {
             sql.run(&format!("SELECT pg_create_logical_replication_slot('{seed}', 'pgoutput')"))
                 .await?;
         }
@@ -107,7 +118,18 @@ impl Spare {
             .await
     }
 
-    /// Drops those that are lost, those of earlier upgrades, and a seed that has been copied.
+    /// The database to which it belongs on the server of `sql`, if it has been begun.
+    pub async fn database(&self, sql: &Sql) -> Answer<Option<String>> {
+        let Self { name, seed } = self;
+        Ok(sql
+            .column(&format!(
+                "SELECT database FROM pg_replication_slots WHERE slot_name IN ('{name}', '{seed}')"
+            ))
+            .await?
+            .pop())
+    }
+
+    /// Drops those that are lost or harmful, those of earlier upgrades, and a seed that has been copied.
     async fn drop_useless(&self, sql: &Sql) -> Answer<()> {
         let Self { name, seed } = self;
         let is_copied = if self.exists(sql).await? {
@@ -115,8 +137,9 @@ impl Spare {
         } else {
             "false".to_owned()
         };
-        let is_useless =
-            format!("slot_name NOT IN ('{name}', '{seed}') OR {IS_LOST} OR {is_copied}");
+        let is_useless = format!(
+            "slot_name NOT IN ('{name}', '{seed}') OR {IS_LOST} OR {IS_HARMFUL} OR {is_copied}"
+        );
         drop_some(sql, &format!("NOT {OF_DATABASE} AND ({is_useless})")).await
     }
 
@@ -128,6 +151,16 @@ impl Spare {
         ))
         .await
     }
+}
+
+/// Drops the spare slots of all upgrades.
+pub async fn drop_all(sql: &Sql) -> Answer<()> {
+    drop_some(sql, &format!("NOT {OF_DATABASE}")).await
+}
+
+/// The position up to which the primary of `sql` has the WAL of the one before, unless it has restarted since its promotion.
+pub async fn promoted_at(sql: &Sql) -> Answer<Option<Lsn>> {
+    Ok(sql.value::<String>("SELECT pg_last_wal_replay_lsn()").await?.parse().ok())
 }
 
 /// Lets the primary of `sql` log its open transactions. A new slot on a standby waits for that, also if nobody writes.

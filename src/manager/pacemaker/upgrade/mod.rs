@@ -186,10 +186,25 @@ impl<'a> Both<'a> {
     async fn hold(&self) -> Result<(), ManagerError> {
         let file = self.site.root_file(MAINTENANCE);
         if !file.exists() {
-            let before = property(&self.cib, MAINTENANCE).unwrap_or_default();
+            // `finish` does not begin in maintenance mode, so that comes from a node that is gone.
+            let before =
+                property(&self.cib, MAINTENANCE).filter(|it| *it != "true").unwrap_or_default();
             record::write(&file, &serde_json::json!({"before": before}))?;
         }
         self.usual.set_property(MAINTENANCE, "true").await?;
+        self.until_idle().await
+    }
+
+    /// Keeps the old cluster stopped, also if somebody ends maintenance mode.
+    async fn ban_old(&self) -> Result<(), ManagerError> {
+        let (clone, _) = clone_of(&self.cib, self.usual.pacemaker.resource())?;
+        Ok(self.usual.add("constraints", &resource::stop(clone.attribute("id"))).await?)
+    }
+
+    /// Lets Pacemaker find out where the usual resource runs.
+    async fn refresh(&self) -> Result<(), ManagerError> {
+        let usual = self.usual.pacemaker.resource();
+        self.usual.pacemaker.tool("crm_resource", &["--refresh", "--resource", usual]).await?;
         self.until_idle().await
     }
 
@@ -214,13 +229,13 @@ impl<'a> Both<'a> {
                 }
                 self.set_port(node, Some(self.site.layout.interim_port)).await?;
             }
-            let (_, primitive) = clone_of(&self.cib, usual)?;
+            let (clone, primitive) = clone_of(&self.cib, usual)?;
             let adopted = resource::adopted(primitive, self.site.layout).xml();
             self.cibadmin(&["--modify", "--xml-text", &adopted]).await?;
+            self.usual.pacemaker.forget(&resource::stop_id(clone.attribute("id"))).await?;
         }
         self.remove_second().await?;
-        self.usual.pacemaker.tool("crm_resource", &["--refresh", "--resource", usual]).await?;
-        self.until_idle().await?;
+        self.refresh().await?;
         until(
             self.usual.view().await?.promoted().len() == 1,
             "Pacemaker must find the running primary (crm_mon -Afr -1)",
@@ -358,6 +373,9 @@ impl SecondCluster for Pacemaker {
             Task::Copy => both.copy().await,
             Task::Launch => both.launch().await,
             Task::Pause if site.is_first => both.hold().await,
+            Task::Retire => both.ban_old().await,
+            // Otherwise it could try to stop the old cluster in a directory that the new one has by then.
+            Task::Hold => both.refresh().await,
             Task::Rename => both.rename().await,
             Task::Release if site.is_first => both.release().await,
             Task::Return => both.return_port().await,

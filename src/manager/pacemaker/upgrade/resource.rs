@@ -128,9 +128,14 @@ pub(super) fn on_node(clone: &str, node: &Element, may_run: bool) -> String {
     )
 }
 
+/// The ID of the constraint [`stop`].
+pub(super) fn stop_id(clone: &str) -> String {
+    format!("pgcm-upgrade-stop-{clone}")
+}
+
 /// The constraint that stops `clone` on all nodes.
 pub(super) fn stop(clone: &str) -> String {
-    let id = format!("pgcm-upgrade-stop-{clone}");
+    let id = stop_id(clone);
     format!(
         r##"<rsc_location id="{id}" rsc="{clone}"><rule id="{id}-rule" score="-INFINITY">
               <expression id="{id}-all" attribute="#uname" operation="defined"/></rule></rsc_location>"##

@@ -7,35 +7,59 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_system::running;
+use pgcm_system::{
+    files::{self, Owner},
+    running,
+    user::FIRST_PERSON,
+};
 
 use crate::{
-    machine::{MachineError, systemd},
-    manager::patroni::vip_manager,
+    machine::systemd::{self, systemctl},
+    manager::{ManagerError, patroni::vip_manager, upgrade::Site},
 };
 
 /// After this time they go on by themselves.
 const EXPIRY: &str = "--on-active=10min";
 
-fn all(scope: &str) -> Vec<Pid> {
-    let confd = running::of("confd").into_iter().map(|it| it.pid);
-    let all = vip_manager::of(scope).into_iter().map(|(pid, _)| pid).chain(confd);
+/// Those of this machine. Only the templates of a confd say what it follows, so each one counts.
+fn all(site: &Site<'_>) -> Vec<Pid> {
+    let confd =
+        running::of("confd").into_iter().filter(|it| it.uid < FIRST_PERSON).map(|it| it.pid);
+    let all = vip_manager::of(&site.layout.cluster).into_iter().map(|(pid, _)| pid).chain(confd);
     all.map(|pid| Pid::from_raw(pid.cast_signed())).collect()
 }
 
-/// Stops those of this machine that follow the cluster `scope`.
-pub(super) async fn freeze(scope: &str) -> Result<(), MachineError> {
-    for pid in all(scope) {
-        let command = ["/bin/sh", "-c", &format!("kill -CONT {pid}")];
-        systemd::detach(&["--collect", EXPIRY], &command, systemd::LIMIT).await?;
+fn signal(all: &[Pid], signal: Signal) {
+    for pid in all {
         // It may have ended.
-        let _ = kill(pid, Signal::SIGSTOP);
+        let _ = kill(*pid, signal);
     }
-    Ok(())
 }
 
-pub(super) fn thaw(scope: &str) {
-    for pid in all(scope) {
-        let _ = kill(pid, Signal::SIGCONT);
+fn timer(site: &Site<'_>) -> String {
+    format!("pgcm-upgrade-thaw-{}", site.name)
+}
+
+/// Stops them, but only once in an upgrade.
+pub(super) async fn freeze(site: &Site<'_>) -> Result<(), ManagerError> {
+    let (all, done) = (all(site), site.root_file("frozen"));
+    if all.is_empty() || done.exists() {
+        return Ok(());
     }
+    thaw(site).await;
+    let script = format!("kill -CONT {}", Vec::from_iter(all.iter().map(Pid::to_string)).join(" "));
+    systemd::detach(
+        &["--collect", "--unit", &timer(site), EXPIRY],
+        &["/bin/sh", "-c", &script],
+        systemd::LIMIT,
+    )
+    .await?;
+    signal(&all, Signal::SIGSTOP);
+    Ok(files::replace(&done, "", Owner::Writer)?)
+}
+
+pub(super) async fn thaw(site: &Site<'_>) {
+    signal(&all(site), Signal::SIGCONT);
+    // It may not exist.
+    let _ = systemctl(&["stop", &format!("{}.timer", timer(site))]).await;
 }

@@ -163,7 +163,7 @@ async fn hold(site: &Site<'_>) -> Result<(), ManagerError> {
 
 /// Pauses the cluster that has the usual port for its API. A Patroni that is between its units begins paused.
 async fn pause(site: &Site<'_>) -> Result<(), ManagerError> {
-    followers::freeze(&site.layout.cluster).await?;
+    followers::freeze(site).await?;
     let member = Member::usual(site).await?;
     if site.as_user(member.api.own()).await.is_ok_and(|own| !own.pause) {
         member.configure(|_| json!({"pause": true})).await?;
@@ -175,7 +175,7 @@ async fn release(site: &Site<'_>) -> Result<(), ManagerError> {
     if site.is_first {
         Member::usual(site).await?.configure(|_| json!({"pause": null})).await?;
     }
-    followers::thaw(&site.layout.cluster);
+    followers::thaw(site).await;
     Ok(())
 }
 

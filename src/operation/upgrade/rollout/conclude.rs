@@ -48,6 +48,10 @@ pub fn steps(rollout: &Rollout, kept: Side, deletes: bool) -> Vec<String> {
         ],
         Side::Old => vec!["stop the new cluster, and remove its units and its configuration".to_owned()],
     };
+    let leaves = kept == Side::New && !rollout.has_ended() && !rollout.left.is_empty();
+    steps.extend(
+        leaves.then(|| format!("never start Postgres on {} again", rollout.left.join(", "))),
+    );
     let undo = "remove the role of the upgrade, and take its settings back with a rolling restart";
     steps.extend((!rollout.has_ended()).then(|| undo.to_owned()));
     let nodes = if kept == Side::New { rollout.all() } else { rollout.nodes() };
@@ -95,11 +99,7 @@ impl Coordinator<'_> {
                 (None, Side::Old) => return Ok(()),
                 (None, Side::New) => {}
             }
-            let absent = self.absences(rollout).await.into_iter();
-            self.add(
-                absent.map(|it| Check::UpgradeNodes.refuse(it.reason, "bring that node back")),
-            );
-            self.passed()?;
+            self.check_nodes(rollout).await?;
             self.try_restart(Check::UpgradeNodes).await
         };
         Box::pin(check).await.map_err(|error| self.ended(Err(error)))
@@ -146,7 +146,7 @@ impl Coordinator<'_> {
         }
         let first = if kept == Side::New { Stage::Retiring } else { Stage::Discarding };
         self.enter(rollout, chosen(rollout.stage).map_or(first, |_| rollout.stage)).await?;
-        if self.overrides(&Check::UpgradeNodes) {
+        if rollout.has_ended() || self.overrides(&Check::UpgradeNodes) {
             self.forget_removed(rollout).await?;
         }
         let was_over = rollout.has_ended();
@@ -208,20 +208,37 @@ impl Coordinator<'_> {
 
     /// Does the part of `finish` in which the cluster manager does not act, if a command has stopped there.
     pub async fn end_unmanaged(&self) -> UpgradeResult {
-        let work = async {
-            let stored = self.store.upgrade().await?;
-            let done = self.outcome(
+        let done = || {
+            self.outcome(
                 Exit::Done,
                 "the cluster manager acts".to_owned(),
                 "run: pgcm upgrade status",
-            );
-            let Some(mut rollout) = stored.rollout.filter(|it| it.stage.is_unmanaged()) else {
-                return Ok(done);
-            };
-            let result = self.holding(LOCK, self.rename(&mut rollout)).await;
-            Ok(self.concluded(&rollout, result.map(|()| done)).await)
+            )
         };
-        self.ended(self.holding(UPGRADE_LOCK, Box::pin(work)).await)
+        let stopped = async || {
+            Ok::<_, StepError>(
+                self.store.upgrade().await?.rollout.filter(|it| it.stage.is_unmanaged()),
+            )
+        };
+        let locked = async {
+            let Some(mut rollout) = stopped().await? else { return Ok(done()) };
+            let result = self.holding(LOCK, self.rename(&mut rollout)).await;
+            Ok(self.concluded(&rollout, result.map(|()| done())).await)
+        };
+        let work = async {
+            let Some(rollout) = stopped().await? else { return Ok(done()) };
+            // Otherwise it would keep the locks from an operator who removes that node.
+            self.check_nodes(&rollout).await?;
+            self.holding(UPGRADE_LOCK, Box::pin(locked)).await
+        };
+        self.ended(work.await)
+    }
+
+    /// Refuses unless all nodes can do their tasks now.
+    async fn check_nodes(&self, rollout: &Rollout) -> Result<(), StepError> {
+        let absent = self.absences(rollout).await.into_iter();
+        self.add(absent.map(|it| Check::UpgradeNodes.refuse(it.reason, "bring that node back")));
+        self.passed()
     }
 
     async fn replace_old(&self, rollout: &mut Rollout) -> Result<(), StepError> {

@@ -118,7 +118,7 @@ impl Coordinator<'_> {
         let options = StartOptions {
             version: Some(open.version),
             port: Some(open.interim_port),
-            nodes: open.nodes(),
+            nodes: if open.left.is_empty() { Vec::new() } else { open.nodes() },
             ..options.clone()
         };
         self.plan_copy(&stored, config, &options).await
@@ -302,7 +302,7 @@ impl Coordinator<'_> {
             self.enter(rollout, Stage::Building).await?;
         }
         if rollout.stage == Stage::Building {
-            self.each(rollout, &rollout.nodes(), Task::Configure).await?;
+            self.each(rollout, &rollout.all(), Task::Configure).await?;
             self.on_first(rollout, Task::Launch).await?;
             for task in [Task::Copy, Task::Launch] {
                 self.each(rollout, &rollout.others, task).await?;

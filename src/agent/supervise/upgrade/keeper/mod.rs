@@ -316,6 +316,7 @@ impl<'a> Keeper<'a> {
             lag_bytes_per_second,
             next_transaction,
             confirmed,
+            applied: report.measured.applied,
         };
         gauges.lag.set(lag_bytes.cast_signed());
         gauges.retained.set(retained_bytes.cast_signed());
@@ -328,7 +329,8 @@ impl<'a> Keeper<'a> {
             self.keep_slots(&names).await?;
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
         }
-        if missing.is_empty() {
+        self.done.spare.has_all |= missing.is_empty();
+        if missing.is_empty() || upgrade.broken.is_some() {
             self.keep_spare(round, true).await?;
         }
         if !is_active {
@@ -345,7 +347,7 @@ impl<'a> Keeper<'a> {
     /// Disables the subscriptions of the active cluster. If a slot is `missing` there, and no spare one can replace it,
     /// changes are lost, so the upgrade is broken.
     async fn publish(
-        &self,
+        &mut self,
         round: &Round<'_>,
         missing: &[(&str, String)],
         report: &mut Report,
@@ -361,13 +363,9 @@ impl<'a> Keeper<'a> {
         else {
             return Ok(());
         };
-        if self.restore_slots(round, missing).await? {
-            return Ok(());
-        }
-        let why = format!(
-            "the {side} cluster has lost the slot {slot} of database {database}, by a failover or because it kept more \
-             WAL than max_slot_wal_keep_size"
-        );
+        let Some(cause) = self.restore_slots(round, missing).await? else { return Ok(()) };
+        let why =
+            format!("the {side} cluster has lost the slot {slot} of database {database}, {cause}");
         error!(self.upgrades.log, "the major upgrade is broken; clients are not affected";
             "event" => "upgrade.slot.lose", "reason" => &why);
         self.store

@@ -1,7 +1,7 @@
 //! The keeper's work on the [spare slot](pgcm_postgres::upgrade::spare) of its node. It can take minutes, so it runs beside
 //! the keeper's loop.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use pgcm_postgres::{
     lsn::Lsn,
@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     agent::supervise::upgrade::keeper::{KeepError, Keeper, Round, subscriber::ADVANCE},
-    model::upgrade::State,
+    model::upgrade::{Report, State},
 };
 
 /// How far the primary's slot stays behind at least. A standby that lags by more may have to make its own one again.
@@ -33,6 +33,10 @@ pub(super) struct SpareWork {
     trouble: Option<String>,
     /// On a primary: the position that its slot may have, the next such position, and since when that is safe.
     positions: Option<(Lsn, Lsn, Instant)>,
+    /// On a primary: whether the subscribers are known to have nothing that it lacks.
+    pub has_all: bool,
+    /// The times of the passive cluster's reports since this primary has missed its slots.
+    reports: BTreeSet<String>,
 }
 
 impl SpareWork {
@@ -54,6 +58,10 @@ impl Keeper<'_> {
         is_primary: bool,
     ) -> Result<(), KeepError> {
         let Round { sql, stored, upgrade, side } = *round;
+        if upgrade.broken.is_some() {
+            self.done.spare = SpareWork::default();
+            return Ok(spare::drop_all(sql).await?);
+        }
         let (report, work) = (stored.report(side).unwrap_or_default(), &mut self.done.spare);
         if let Some(Ok(ended)) = work.running.try_join_next() {
             let trouble = ended.err().map(|error| chain(&error).to_string());
@@ -74,12 +82,13 @@ impl Keeper<'_> {
         let safe = if is_primary { work.held_back(safe) } else { safe };
         let mut databases = sql.databases().await?.into_iter().map(|(name, _)| name);
         let without_tables = databases.find(|it| !upgrade.names().contains(&it.as_str()));
+        let database = slot.database(sql).await?.or(without_tables);
         let postgres = self.upgrades.postgres.clone();
         // Until then the primary's own slots keep the catalog, and the copies need its free ones.
         let has_begun = upgrade.state != State::Preparing;
         self.done.spare.running.spawn(async move {
             let keep = async {
-                let mut sql = postgres.for_upgrade(without_tables.as_deref()).await?;
+                let mut sql = postgres.for_upgrade(database.as_deref()).await?;
                 sql.allow(LIMIT).await?;
                 if !is_primary {
                     slot.keep_on_standby(&sql, safe).await?;
@@ -98,21 +107,43 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Makes the `missing` slots of the active cluster from the spare one. Returns whether this primary has that.
+    /// Makes the `missing` slots of the active cluster from the spare one, now or soon. Returns why it never can.
     pub(super) async fn restore_slots(
-        &self,
+        &mut self,
         round: &Round<'_>,
         missing: &[(&str, String)],
-    ) -> Result<bool, KeepError> {
-        let Some(spare) = round.upgrade.spare(round.side) else { return Ok(false) };
-        if !spare.exists(round.sql).await? {
-            return Ok(false);
+    ) -> Result<Option<&'static str>, KeepError> {
+        let (Round { sql, stored, upgrade, side }, work) = (*round, &mut self.done.spare);
+        let spare = match upgrade.spare(side) {
+            Some(spare) if spare.exists(sql).await? => spare,
+            _ => {
+                return Ok(Some(
+                    "by a failover or because it kept more WAL than max_slot_wal_keep_size",
+                ));
+            }
+        };
+        // Until the copy runs, nobody applies anything.
+        if !work.has_all && stored.passive.is_some() {
+            // The first report may be older than the failover, and the second may lack changes that were on their way.
+            let Some(Report { measured, .. }) =
+                stored.report(side.other()).filter(|it| it.switches == upgrade.switches)
+            else {
+                return Ok(None);
+            };
+            work.reports.insert(measured.at);
+            if work.reports.len() < 3 {
+                return Ok(None);
+            }
+            if spare::promoted_at(sql).await?.is_some_and(|it| it < Lsn(measured.applied)) {
+                return Ok(Some("by a failover that has lost commits which the other cluster has"));
+            }
+            work.has_all = true;
         }
         for (database, slot) in missing {
             spare.restore(&self.database(database).await?, slot).await?;
         }
         info!(self.upgrades.log, "made the slots of the major upgrade again, from the spare one";
             "event" => "upgrade.slot.restore");
-        Ok(true)
+        Ok(None)
     }
 }

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::{
-    Sql, failure,
-    link::{self, Subscription},
-    slots, transactions,
+use pgcm_postgres::{
+    lsn::Lsn,
+    upgrade::{
+        Sql, failure,
+        link::{self, Subscription},
+        slots, transactions,
+    },
 };
 use slog::warn;
 use tokio::time::Instant;
@@ -39,6 +42,8 @@ impl Keeper<'_> {
             .as_ref()
             .filter(|_| !is_suspended && active.is_some_and(|it| !it.is_subscribed));
         let subscriptions = link::subscriptions(sql).await?;
+        let positions = subscriptions.iter().filter_map(|it| it.position.parse::<Lsn>().ok());
+        report.measured.applied = positions.max().map_or(0, |it| it.0);
         for one in &subscriptions {
             if is_suspended && one.is_enabled {
                 link::disable(&self.database(&one.database).await?, false).await?;
