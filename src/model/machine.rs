@@ -3,7 +3,7 @@
 use pgcm_system::printable::from_json;
 use serde::{Deserialize, Serialize};
 
-use crate::model::AgentKind;
+use crate::model::{AgentKind, ClusterView};
 
 /// Prefix of all machines, without the namespace.
 pub const MACHINES: &str = "/machines/";
@@ -39,6 +39,16 @@ impl Machine {
     /// Whether `all` machines that have joined have lost the one with the key of the CA.
     pub fn lack_signer(all: &[Self]) -> bool {
         !all.is_empty() && !all.iter().any(|it| it.signs)
+    }
+
+    /// Expects no supervise from those of `all` on which one serves a `passive` cluster, and which `view` does not have.
+    pub fn excuse(all: &mut [Self], passive: &[String], view: Option<&ClusterView>) {
+        let is_apart = |name: &String| {
+            passive.contains(name) && view.is_some_and(|it| it.nodes().all(|node| node != name))
+        };
+        for machine in all.iter_mut().filter(|it| is_apart(&it.name)) {
+            machine.agents.retain(|it| *it != AgentKind::Supervise);
+        }
     }
 
     pub fn is_node(&self) -> bool {

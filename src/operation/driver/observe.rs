@@ -101,8 +101,9 @@ impl Run {
         let read = self.read_view().await?;
         let view = read.as_ref().ok();
         let found = discover(store, self.operation, &options.endpoints, &peers);
-        let (found, joined, passive) =
+        let (found, mut joined, passive) =
             tokio::try_join!(found, store.machines(), store.passive_hosts())?;
+        Machine::excuse(&mut joined, &passive, view);
         let Discovered { candidates, findings: mut own, readers } = found;
         let registered = Vec::from_iter(candidates.iter().filter_map(|it| it.registration.clone()));
         let named = options.target.as_deref().map(|it| view.map_or(it, |view| view.node(it)));

@@ -1,6 +1,6 @@
 //! The spare slot, from which a new primary makes the slots of the upgrade again.
 
-use std::process::Command;
+use std::path::Path;
 
 use pgcm_postgres::{
     lsn::Lsn,
@@ -15,7 +15,7 @@ use super::{
     server::{Server, versions},
     world::{DATABASES, World},
 };
-use crate::support::eventually;
+use crate::support::{eventually, process::Process};
 
 /// A primary with a slot in each of two databases, and its standby.
 async fn pair() -> (Server, Server) {
@@ -119,9 +119,15 @@ async fn a_crash_that_loses_a_commit_of_the_subscriber_breaks_the_upgrade() {
     let behind = world.new().copy();
     let slots = std::fs::read_dir(world.new().data.join("pg_replslot")).unwrap().flatten();
     for slot in slots.filter(|it| spare::is_usable(it.file_name().to_str().unwrap())) {
-        let copied =
-            Command::new("cp").arg("-a").arg(slot.path()).arg(behind.join("pg_replslot")).status();
-        assert!(copied.unwrap().success());
+        let [from, to] =
+            [slot.path(), behind.join("pg_replslot")].map(|it| it.display().to_string());
+        Process::start(
+            Path::new("/bin/cp"),
+            &["-a", &from, &to],
+            &world.dir.path().join("cp"),
+            true,
+        )
+        .finish("cp");
     }
     world.new().sql("app", "INSERT INTO ledger DEFAULT VALUES").await;
     eventually("the subscriber has it", async || {
