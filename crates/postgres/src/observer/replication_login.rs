@@ -70,7 +70,8 @@ impl Postgres {
         let (host, ip) = (host_at(address, &conninfo::servers(&known))?, address.to_string());
         // If a key occurs more than once, libpq uses the last value.
         let place = format!("host={} hostaddr={}", conninfo::quoted(&host), conninfo::quoted(&ip));
-        self.log_in(&format!("{known} {place}"), ip, None).await.ok()?
+        let port = port_at(address, &known).map(|it| format!(" port={it}")).unwrap_or_default();
+        self.log_in(&format!("{known} {place}{port}"), ip, None).await.ok()?
     }
 
     /// Connects to the upstream of this standby once more, as it would after a move. Returns the error.
@@ -135,6 +136,15 @@ fn host_at(address: IpAddr, servers: &[(String, String)]) -> Option<String> {
     are_addresses.then(|| address.to_string())
 }
 
+/// The port that the connection string `known` has for the server at `address`, or else its first one. Nodes have different ones
+/// at the end of a major upgrade.
+fn port_at(address: IpAddr, known: &str) -> Option<u16> {
+    let ports = conninfo::get(known, "port")?;
+    let index = conninfo::servers(known).iter().position(|(_, ip)| ip.parse() == Ok(address));
+    let ports = Vec::from_iter(ports.split(','));
+    index.and_then(|it| ports.get(it)).or(ports.first())?.parse().ok()
+}
+
 /// The psql that belongs to the server of `data`.
 fn psql_for(data: &Path) -> String {
     let beside = server(data).ok().map(|(program, _)| program.with_file_name("psql"));
@@ -164,6 +174,13 @@ fn with_files_of(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_server_has_its_own_port() {
+        let of =
+            |ports: &str| port_at([10, 0, 0, 2].into(), &format!("host=10.0.0.1,10.0.0.2 {ports}"));
+        assert_eq!(["port=5433,5432", "port=5433", ""].map(of), [Some(5432), Some(5433), None]);
+    }
 
     #[test]
     fn a_server_is_known_by_its_certificate_or_by_its_address() {
