@@ -68,8 +68,11 @@ impl Leaver {
         let stays_on_standby =
             record.adopted.iter().flat_map(|it| &it.changed).any(Changed::stays_on_standby);
         let is_local = is_safe || stays_on_standby || primary == record.machine.name;
-        let is_upgraded =
-            has_left(stored, |view| view.system_identifier == record.system_identifier);
+        // Then the cluster has its old ports and machines.
+        let is_in_place =
+            stored.rollout.as_ref().is_some_and(|it| it.has_ended() && it.left.is_empty());
+        let is_upgraded = !is_in_place
+            && has_left(stored, |view| view.system_identifier == record.system_identifier);
         let works = |way: &OriginalRoute| match way {
             _ if is_upgraded || self.record.stays_at_primary => false,
             OriginalRoute::Indirect => true,
