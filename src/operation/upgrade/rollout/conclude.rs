@@ -48,6 +48,10 @@ pub fn steps(rollout: &Rollout, kept: Side, deletes: bool) -> Vec<String> {
         ],
         Side::Old => vec!["stop the new cluster, and remove its units and its configuration".to_owned()],
     };
+    if kept == Side::New && rollout.stage > Stage::Adopting && !steps.is_empty() {
+        // An earlier run has done that.
+        steps.remove(0);
+    }
     let leaves = kept == Side::New && !rollout.has_ended() && !rollout.left.is_empty();
     steps.extend(
         leaves.then(|| format!("never start Postgres on {} again", rollout.left.join(", "))),
