@@ -170,7 +170,7 @@ start_haproxy() {
 # The load balancer has found the primary.
 is_writable() { in_node app01 psql -XAtc 'SELECT 1 / (NOT pg_is_in_recovery())::int' "$1/app"; }
 
-manager_state() { in_node pg01 "${api[@]}" "${scheme:-http}://$(address pg01):8008/config" | in_node pg01 jq -S 'del(.postgresql | select(. == {}))'; }
+manager_state() { in_node pg01 "${api[@]}" "${scheme:-http}://$(address pg01):8008/config" | in_node pg01 jq -S 'del(.. | nulls) | del(.postgresql | select(. == {}))'; }
 
 install_package() {
   local node
