@@ -1,14 +1,14 @@
 # Checks that a cluster is after `pgcm upgrade abort` as it was before `start`, and after `finish --delete-data` only newer.
 # shellcheck shell=bash
 
-# What an operator sees on each node, without the version.
+# What an operator sees on each node, without the version. Patroni writes `pgpass` once a node has been a standby.
 # shellcheck disable=SC2016 # the node expands this
 usual() {
   local node
   for node in "${pg_nodes[@]}"; do
     in_node "$node" sh -c 'pg_lsclusters --no-header | sed "s/,recovery//" | tr -s " "; ls /etc/pgsql-cluster-manager /etc/systemd/system
       systemctl list-units --plain --no-legend "pgcm-[hps]*" "patroni*" "pgcm-upgrade-*" | cut -d" " -f1
-      find /etc/systemd/system -type l -printf "%P\n" | sort; ls -A /var/lib/pgcm 2> /dev/null; ls /var/lib/postgresql
+      find /etc/systemd/system -type l -printf "%P\n" | sort; ls -A /var/lib/pgcm 2> /dev/null; ls -I pgpass /var/lib/postgresql
       find /var/lib/postgresql -maxdepth 3 \( -path "*/wal/*" -prune -o -name pg_wal \) -printf "%p %l\n"'
     as_postgres "$node" psql -XAt -c 'SELECT rolname FROM pg_roles WHERE oid = 10 OR oid >= 16384 ORDER BY 1' \
       -c 'SELECT type, database, user_name, address, auth_method FROM pg_hba_file_rules' \
