@@ -7,6 +7,7 @@
 
 pub mod conninfo;
 pub mod facts;
+pub mod history;
 pub mod installation;
 pub mod local;
 mod log_format;

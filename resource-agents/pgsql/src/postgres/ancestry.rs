@@ -1,8 +1,11 @@
 //! Decides whether a stopped or disconnected node can follow the primary without a rewind.
 
-use pgcm_postgres::lsn::{Lsn, Position};
+use pgcm_postgres::{
+    history::History,
+    lsn::{Lsn, Position},
+};
 
-use crate::postgres::{control_data::ControlData, timeline::History};
+use crate::postgres::control_data::ControlData;
 
 /// What the primary reports over a replication connection.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use pgcm_postgres::lsn::Lsn;
+use pgcm_postgres::{history::History, lsn::Lsn};
 
 /// The end of the WAL of a server that accepts writes.
 pub(crate) const OPEN: Lsn = Lsn(u64::MAX);
@@ -18,6 +18,14 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
+    /// All of a `history`, which is that of the timeline `newest`. Oldest first.
+    pub(crate) fn all(history: &History, newest: u32) -> Vec<Self> {
+        history
+            .timelines(newest)
+            .map(|(number, begin)| Self { number, begin, checksum: None })
+            .collect()
+    }
+
     fn is(self, other: Self) -> bool {
         (self.number, self.begin) == (other.number, other.begin)
             && self.checksum.zip(other.checksum).is_none_or(|(own, theirs)| own == theirs)

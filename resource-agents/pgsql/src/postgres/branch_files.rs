@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::lsn::{Lsn, Position};
+use pgcm_postgres::{
+    history::History,
+    lsn::{Lsn, Position},
+};
 use pgcm_system::files::{self, Owner};
 
 use crate::postgres::{
@@ -10,7 +13,7 @@ use crate::postgres::{
     control_data::ControlData,
     postmaster::{Postmaster, PostmasterError},
     same_wal::Excerpt,
-    timeline::{History, newest, newest_with_wal},
+    timeline::{newest, newest_with_wal},
 };
 
 /// How many timelines a branch lists. A node that is further behind counts as one with commits of its own.
@@ -31,7 +34,7 @@ impl Postmaster {
         let newest = later.rfind(|timeline| self.history_file(*timeline).exists());
         let newest = newest.unwrap_or(control.timeline());
         let history = History::read(&self.history_file(newest)).unwrap_or_default();
-        let mut all = history.timelines(newest);
+        let mut all = Timeline::all(&history, newest);
         all.drain(..all.len().saturating_sub(TIMELINES));
         for timeline in all.iter_mut().rev().take(CHECKED).filter(|it| it.number > 1) {
             let first = Position { timeline: timeline.number, lsn: timeline.begin };

@@ -90,8 +90,10 @@ pub(crate) fn segment(name: &str, size: u64) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_postgres::history::History;
+
     use super::*;
-    use crate::postgres::{control_data::tests::STOPPED_PRIMARY, timeline::History};
+    use crate::postgres::control_data::tests::STOPPED_PRIMARY;
 
     const SIZE: u64 = 16 << 20;
 

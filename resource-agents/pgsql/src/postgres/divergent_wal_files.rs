@@ -8,10 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_postgres::lsn::Lsn;
+use pgcm_postgres::{history::History, lsn::Lsn};
 use pgcm_system::files;
 
-use crate::postgres::{directory, divergent_wal::DivergentSegment, timeline::History};
+use crate::postgres::{directory, divergent_wal::DivergentSegment};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot move {path} away; it has WAL from after the end of its timeline")]

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use pgcm_postgres::{local::SqlError, remote::Remote};
+use pgcm_postgres::{history::History, local::SqlError, remote::Remote};
 
-use crate::postgres::{ancestry::Primary, quorum::SyncName, timeline::History};
+use crate::postgres::{ancestry::Primary, quorum::SyncName};
 
 const MAY_REWIND: &str =
     "select bool_and(has_function_privilege(name, 'execute')) from unnest(array[

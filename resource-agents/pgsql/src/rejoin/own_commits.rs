@@ -8,7 +8,7 @@ use crate::{
     failure::Failure,
     postgres::{
         ancestry::Primary,
-        branch::{Branch, OPEN},
+        branch::{Branch, OPEN, Timeline},
     },
     repair,
     watch::{
@@ -31,7 +31,7 @@ pub(super) async fn refuse_rewind(
         return Ok(());
     }
     let own = report::branch(agent, &cib, Server::Unasked).await?;
-    let timelines = primary.history.timelines(primary.position.timeline);
+    let timelines = Timeline::all(&primary.history, primary.position.timeline);
     let end = if own.timeline() == primary.position.timeline { primary.position.lsn } else { OPEN };
     let fork = own.shared(&Branch::new(primary.system.clone(), timelines, end));
     if !agent.postmaster.has_commit(&own, fork, agent.left() / 2).await? {

@@ -18,6 +18,7 @@ use nix::{
     unistd::Pid,
 };
 use pgcm_postgres::{
+    history::History,
     lsn::Lsn,
     pid_file::{Phase, PidFile},
 };
@@ -34,7 +35,6 @@ use crate::postgres::{
     control_data::Unreadable,
     settings::{self, Settings},
     slot::usual_wal_limit,
-    timeline::History,
     title,
 };
 
