@@ -148,6 +148,8 @@ pub struct Report {
     pub ready_for: Option<String>,
     /// Only of the passive cluster: the attempt whose [`Intent`] it has seen. So somebody is there to open it.
     pub awaits: Option<String>,
+    /// The last timeline of which it is known that the other cluster has no commit that it lacks.
+    pub whole_timeline: u32,
     /// The cluster manager leaves the slots alone.
     pub keeps_slots: bool,
     /// It applies changes of the other cluster, or may.

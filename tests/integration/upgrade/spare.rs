@@ -42,6 +42,23 @@ async fn pair() -> (Server, Server) {
     (primary, standby)
 }
 
+async fn has_spare(server: &Server) -> bool {
+    server
+        .sql("postgres", "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'spare$'")
+        .await
+        == "1"
+}
+
+/// Clients use the new cluster, whose primary has a spare slot.
+async fn switched() -> World {
+    let mut world = World::old().await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    world.done(&["switch"]).await;
+    eventually("the primary has a spare slot", async || has_spare(world.new()).await).await;
+    world
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_standby_has_each_commit_that_a_subscriber_may_lack() {
     let ((mut primary, standby), slot) = (pair().await, Spare::of("7_"));
@@ -80,13 +97,8 @@ async fn a_promoted_standby_has_each_commit_that_a_subscriber_may_lack() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn supervise_replaces_lost_slots_and_no_row_is_missing_or_double() {
-    let mut world = World::old().await;
-    world.prepare().await;
-    world.done(&["verify"]).await;
-    world.done(&["switch"]).await;
+    let world = switched().await;
     let (load, sql) = (world.load().await, world.new().session("postgres").await);
-    let has_spare = "SELECT FROM pg_replication_slots WHERE slot_name ~ 'spare$'";
-    eventually("the primary has a spare slot", async || sql.finds(has_spare).await.unwrap()).await;
     load.goes_on(5).await;
     // As a failover does. The subscriber may be quicker than the first statement.
     let lose = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots WHERE slot_name ~ '_1$';
@@ -106,15 +118,7 @@ async fn supervise_replaces_lost_slots_and_no_row_is_missing_or_double() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_that_loses_a_commit_of_the_subscriber_breaks_the_upgrade() {
-    let mut world = World::old().await;
-    world.prepare().await;
-    world.done(&["verify"]).await;
-    world.done(&["switch"]).await;
-    let has_spare = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'spare$'";
-    eventually("the primary has a spare slot", async || {
-        world.new().sql("postgres", has_spare).await == "1"
-    })
-    .await;
+    let mut world = switched().await;
     // A base backup leaves out all slots.
     let behind = world.new().copy();
     let slots = std::fs::read_dir(world.new().data.join("pg_replslot")).unwrap().flatten();
@@ -134,7 +138,17 @@ async fn a_crash_that_loses_a_commit_of_the_subscriber_breaks_the_upgrade() {
         world.old.sql("app", "SELECT count(*) FROM ledger").await == "1"
     })
     .await;
-    world.new.as_mut().unwrap().fail_over_to(&behind).await;
+    // Without a report of the subscriber, nothing is decided before the restart.
+    world.agents[0] = None;
+    let new = world.new.as_mut().unwrap();
+    new.fail_over_to(&behind).await;
+    new.stop();
+    new.start().await;
+    eventually("status names the wait", async || {
+        world.upgrade(&["status"]).await.1.says("replication waits for supervise")
+    })
+    .await;
+    world.start_agent(0).await;
     world.becomes("broken").await;
     assert!(
         world
@@ -142,8 +156,5 @@ async fn a_crash_that_loses_a_commit_of_the_subscriber_breaks_the_upgrade() {
             .await
             .says("has lost commits which the other cluster has")
     );
-    eventually("the spare slot is gone", async || {
-        world.new().sql("postgres", has_spare).await == "0"
-    })
-    .await;
+    eventually("the spare slot is gone", async || !has_spare(world.new()).await).await;
 }

@@ -78,9 +78,14 @@ pub async fn create(sql: &Sql, name: &str) -> Answer<()> {
 /// Lets the slot in the database of `sql` forget the commits before `position`, or all. A slot in use stays.
 pub async fn advance(sql: &Sql, position: Option<Lsn>) -> Answer<()> {
     let to = position.map_or("pg_current_wal_flush_lsn()".to_owned(), |it| format!("'{it}'"));
+    advance_some(sql, &format!("{OF_DATABASE} AND database = current_database()"), &to).await
+}
+
+/// Advances the idle slots with this `condition` to the result of the expression `to`.
+pub(super) async fn advance_some(sql: &Sql, condition: &str, to: &str) -> Answer<()> {
     sql.run(&format!(
-        "SELECT pg_replication_slot_advance(slot_name, {to}) FROM {ALL} AND {OF_DATABASE}
-            AND database = current_database() AND NOT active AND confirmed_flush_lsn < {to}"
+        "SELECT pg_replication_slot_advance(slot_name, {to}) FROM {ALL} AND {condition}
+            AND NOT active AND confirmed_flush_lsn < {to}"
     ))
     .await
 }

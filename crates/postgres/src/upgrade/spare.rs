@@ -7,10 +7,11 @@
 //! replication. Many clusters lack one of these.
 
 use crate::{
+    history::History,
     lsn::Lsn,
     upgrade::{
-        Answer, Sql,
-        slots::{IS_LOST, OF_DATABASE, PREFIX, drop_some},
+        Answer, Sql, server_files,
+        slots::{IS_LOST, OF_DATABASE, PREFIX, advance_some, drop_some},
     },
 };
 
@@ -144,12 +145,7 @@ impl Spare {
     }
 
     async fn advance(&self, sql: &Sql, to: &str) -> Answer<()> {
-        sql.run(&format!(
-            "SELECT pg_replication_slot_advance(slot_name, {to}) FROM pg_replication_slots
-              WHERE slot_name = '{}' AND NOT active AND confirmed_flush_lsn < {to}",
-            self.name
-        ))
-        .await
+        advance_some(sql, &format!("slot_name = '{}'", self.name), to).await
     }
 }
 
@@ -158,9 +154,12 @@ pub async fn drop_all(sql: &Sql) -> Answer<()> {
     drop_some(sql, &format!("NOT {OF_DATABASE}")).await
 }
 
-/// The position up to which the primary of `sql` has the WAL of the one before, unless it has restarted since its promotion.
-pub async fn promoted_at(sql: &Sql) -> Answer<Option<Lsn>> {
-    Ok(sql.value::<String>("SELECT pg_last_wal_replay_lsn()").await?.parse().ok())
+/// The position up to which the primary of `sql`, which is on the timeline `own`, has the WAL of an `earlier` one. `None`
+/// if it does not descend from that.
+pub async fn inherited(sql: &Sql, own: u32, earlier: u32) -> Answer<Option<Lsn>> {
+    let text =
+        server_files::read(sql, &format!("pg_wal/{own:08X}.history"), i32::MAX.into()).await?;
+    Ok(text.and_then(|it| History::parse(&it)?.left(earlier)))
 }
 
 /// Lets the primary of `sql` log its open transactions. A new slot on a standby waits for that, also if nobody writes.

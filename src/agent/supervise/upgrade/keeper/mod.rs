@@ -6,7 +6,7 @@
 mod spare;
 mod subscriber;
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, error::Error, time::Duration};
 
 use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots, spare::Spare, transactions};
 use pgcm_system::{clock, error::chain};
@@ -50,6 +50,10 @@ enum KeepError {
     Stalled(String),
     #[error("{0}")]
     Stuck(Stuck),
+    #[error(
+        "after a failover, replication waits for supervise on the other cluster's primary to say which commits that has"
+    )]
+    Unheard,
 }
 
 /// The loop that gives this node's Postgres the fence, subscriptions and slots that the upgrade needs.
@@ -59,8 +63,20 @@ pub(super) struct Keeper<'a> {
     session: Option<Sql>,
     /// The work that this node has done in its role since the last switch.
     done: Done,
-    /// The last error that was logged.
-    trouble: Option<String>,
+    trouble: Trouble,
+}
+
+/// The error of the last pass of a loop.
+#[derive(Default)]
+struct Trouble(Option<String>);
+
+impl Trouble {
+    /// Notes the `result` of a pass. Returns the words for its error, unless the pass before had the same.
+    fn news<T>(&mut self, result: &Result<T, impl Error + 'static>) -> Option<&String> {
+        let before =
+            std::mem::replace(&mut self.0, result.as_ref().err().map(|it| chain(it).to_string()));
+        self.0.as_ref().filter(|_| self.0 != before)
+    }
 }
 
 /// What this node need not do again until the next switch or promotion.
@@ -106,7 +122,7 @@ impl<'a> Keeper<'a> {
     }
 
     pub(super) fn new(upgrades: &'a Upgrades, store: &'a Store) -> Self {
-        Self { upgrades, store, session: None, done: Done::default(), trouble: None }
+        Self { upgrades, store, session: None, done: Done::default(), trouble: Trouble::default() }
     }
 
     /// Keeps Postgres in line with the state in etcd whenever this node has a part in an upgrade. It never ends.
@@ -132,23 +148,16 @@ impl<'a> Keeper<'a> {
     async fn repeat(&mut self, wake: &Notify) {
         loop {
             let next = Box::pin(self.round()).await;
-            self.note(next.as_ref().err());
+            if let Some(words) = self.trouble.news(&next) {
+                warn!(self.upgrades.log, "cannot do this node's part of the major upgrade, trying again";
+                    "event" => "upgrade.keep.fail", "error" => words);
+            }
             match next {
                 Ok(Next::Rest) => return,
                 Ok(Next::Poll) => sleep(POLL).await,
                 Ok(Next::Watch) | Err(_) => drop(tokio::time::timeout(POLL, wake.notified()).await),
             }
         }
-    }
-
-    /// Logs the `error` of a pass of the loop, unless the pass before had the same.
-    fn note(&mut self, error: Option<&KeepError>) {
-        let trouble = error.map(|error| chain(error).to_string());
-        if let Some(words) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-            warn!(self.upgrades.log, "cannot do this node's part of the major upgrade, trying again";
-                "event" => "upgrade.keep.fail", "error" => words);
-        }
-        self.trouble = trouble;
     }
 
     /// Reads the state of the upgrade, and does this node's part of it once.
@@ -216,6 +225,7 @@ impl<'a> Keeper<'a> {
                 .as_ref()
                 .filter(|_| side != upgrade.active)
                 .map(|it| it.attempt.clone()),
+            whole_timeline: before.whole_timeline,
             keeps_slots: self.done.keeps_slots,
             is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
             is_clean: false,
@@ -244,7 +254,9 @@ impl<'a> Keeper<'a> {
             self.done.reported_at = Some(Instant::now());
         }
         match result {
-            Ok(()) | Err(KeepError::Stalled(_) | KeepError::Stuck(_)) => Ok(Next::Watch),
+            Ok(()) | Err(KeepError::Stalled(_) | KeepError::Stuck(_) | KeepError::Unheard) => {
+                Ok(Next::Watch)
+            }
             Err(error) => Err(error),
         }
     }
@@ -309,6 +321,9 @@ impl<'a> Keeper<'a> {
         let missing = Vec::from_iter(upgrade.slots().filter(|(_, slot)| !is_usable(slot)));
         let slowest = found.iter().map(|it| it.confirmed.0).min().filter(|_| missing.is_empty());
         let confirmed = slowest.unwrap_or(report.measured.confirmed);
+        if missing.is_empty() {
+            report.whole_timeline = report.timeline;
+        }
         report.measured = Measured {
             at,
             retained_bytes,
@@ -329,7 +344,6 @@ impl<'a> Keeper<'a> {
             self.keep_slots(&names).await?;
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
         }
-        self.done.spare.has_all |= missing.is_empty();
         if missing.is_empty() || upgrade.broken.is_some() {
             self.keep_spare(round, true).await?;
         }
@@ -341,7 +355,7 @@ impl<'a> Keeper<'a> {
             subscriber::advance_transactions(round).await?;
             subscribed?;
         }
-        Ok(())
+        if self.done.spare.is_waiting(report) { Err(KeepError::Unheard) } else { Ok(()) }
     }
 
     /// Disables the subscriptions of the active cluster. If a slot is `missing` there, and no spare one can replace it,
@@ -363,7 +377,7 @@ impl<'a> Keeper<'a> {
         else {
             return Ok(());
         };
-        let Some(cause) = self.restore_slots(round, missing).await? else { return Ok(()) };
+        let Some(cause) = self.restore_slots(round, missing, report).await? else { return Ok(()) };
         let why =
             format!("the {side} cluster has lost the slot {slot} of database {database}, {cause}");
         error!(self.upgrades.log, "the major upgrade is broken; clients are not affected";

@@ -7,7 +7,6 @@ use pgcm_postgres::{
     lsn::Lsn,
     upgrade::{Answer, spare},
 };
-use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{
     task::JoinSet,
@@ -15,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    agent::supervise::upgrade::keeper::{KeepError, Keeper, Round, subscriber::ADVANCE},
+    agent::supervise::upgrade::keeper::{KeepError, Keeper, Round, Trouble, subscriber::ADVANCE},
     model::upgrade::{Report, State},
 };
 
@@ -29,17 +28,19 @@ const LIMIT: Duration = Duration::from_secs(3600);
 pub(super) struct SpareWork {
     /// At most one run. It ends when this is dropped.
     running: JoinSet<Answer<()>>,
-    /// The last error that was logged.
-    trouble: Option<String>,
+    trouble: Trouble,
     /// On a primary: the position that its slot may have, the next such position, and since when that is safe.
     positions: Option<(Lsn, Lsn, Instant)>,
-    /// On a primary: whether the subscribers are known to have nothing that it lacks.
-    pub has_all: bool,
-    /// The times of the passive cluster's reports since this primary has missed its slots.
-    reports: BTreeSet<String>,
+    /// The times of the passive cluster's reports since this primary has missed its slots. `None` until then.
+    reports: Option<BTreeSet<String>>,
 }
 
 impl SpareWork {
+    /// Whether the primary with this `report` waits for the passive cluster before it makes its slots again.
+    pub(super) fn is_waiting(&self, report: &Report) -> bool {
+        self.reports.is_some() && report.whole_timeline != report.timeline
+    }
+
     /// A position that has been `safe` for [`HEAD_START`].
     fn held_back(&mut self, safe: Lsn) -> Lsn {
         let (allowed, next, since) = self.positions.get_or_insert((Lsn(0), safe, Instant::now()));
@@ -63,13 +64,11 @@ impl Keeper<'_> {
             return Ok(spare::drop_all(sql).await?);
         }
         let (report, work) = (stored.report(side).unwrap_or_default(), &mut self.done.spare);
-        if let Some(Ok(ended)) = work.running.try_join_next() {
-            let trouble = ended.err().map(|error| chain(&error).to_string());
-            if let Some(words) = trouble.as_ref().filter(|_| trouble != work.trouble) {
-                warn!(self.upgrades.log, "cannot keep the spare slot of the major upgrade, trying again";
-                    "event" => "upgrade.spare.fail", "error" => words);
-            }
-            work.trouble = trouble;
+        if let Some(Ok(ended)) = work.running.try_join_next()
+            && let Some(words) = work.trouble.news(&ended)
+        {
+            warn!(self.upgrades.log, "cannot keep the spare slot of the major upgrade, trying again";
+                "event" => "upgrade.spare.fail", "error" => words);
         }
         let Some(slot) =
             upgrade.spare(side).filter(|_| report.keeps_slots && work.running.is_empty())
@@ -112,6 +111,7 @@ impl Keeper<'_> {
         &mut self,
         round: &Round<'_>,
         missing: &[(&str, String)],
+        report: &mut Report,
     ) -> Result<Option<&'static str>, KeepError> {
         let (Round { sql, stored, upgrade, side }, work) = (*round, &mut self.done.spare);
         let spare = match upgrade.spare(side) {
@@ -123,21 +123,25 @@ impl Keeper<'_> {
             }
         };
         // Until the copy runs, nobody applies anything.
-        if !work.has_all && stored.passive.is_some() {
-            // The first report may be older than the failover, and the second may lack changes that were on their way.
+        if report.whole_timeline != report.timeline && stored.passive.is_some() {
+            let reports = work.reports.get_or_insert_default();
             let Some(Report { measured, .. }) =
                 stored.report(side.other()).filter(|it| it.switches == upgrade.switches)
             else {
                 return Ok(None);
             };
-            work.reports.insert(measured.at);
-            if work.reports.len() < 3 {
+            reports.insert(measured.at);
+            // The first report may be older than the failover, and the second may lack changes that were on their way.
+            if reports.len() < 3 {
                 return Ok(None);
             }
-            if spare::promoted_at(sql).await?.is_some_and(|it| it < Lsn(measured.applied)) {
+            let inherited = spare::inherited(sql, report.timeline, report.whole_timeline).await?;
+            if inherited.is_none_or(|it| it < Lsn(measured.applied)) {
                 return Ok(Some("by a failover that has lost commits which the other cluster has"));
             }
-            work.has_all = true;
+            // etcd must know this before the subscribers go on. Afterwards they are beyond that position by right.
+            report.whole_timeline = report.timeline;
+            return Ok(None);
         }
         for (database, slot) in missing {
             spare.restore(&self.database(database).await?, slot).await?;
