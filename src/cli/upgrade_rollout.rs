@@ -85,7 +85,7 @@ pub(super) async fn end(
 ) -> Result<UpgradeResult, Exit> {
     let stored = coordinator.store.upgrade().await.or_complain(Exit::Unreachable)?;
     let (rollout, deletes) =
-        (conclude::rollout_of(&stored), conclude::deletes(&stored, kept, sure.delete_data));
+        (stored.rollout.as_ref(), conclude::deletes(&stored, kept, sure.delete_data));
     let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
     let active = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old);
     let mut plan = Vec::from_iter(active.map(|active| {

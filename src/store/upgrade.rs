@@ -42,7 +42,7 @@ pub struct Stored {
     /// `None` also if it cannot be read.
     pub upgrade: Option<Upgrade>,
     pub intent: Option<Intent>,
-    /// That of the last upgrade which `pgcm upgrade start` began.
+    /// That of the last upgrade, unless `pgcm upgrade prepare` began it.
     pub rollout: Option<Rollout>,
     /// The views of the cluster that clients use, and of the other one.
     pub active: Option<ClusterView>,
@@ -115,7 +115,13 @@ impl Store {
         let mut changes = vec![Write::Put(Put::new(STATE, encode(upgrade)))];
         let reports = [Side::Old, Side::New].map(|side| Write::Delete(side.key().to_owned()));
         changes.extend(reports.into_iter().filter(|_| anew));
-        self.transact(&[stored.snapshot.unchanged(STATE)], changes).await
+        let mut expect = vec![stored.snapshot.unchanged(STATE)];
+        if !upgrade.has_ended() && stored.rollout.as_ref().is_some_and(Rollout::has_ended) {
+            // `prepare` begins this upgrade, so no node has a part of its own in it.
+            changes.push(Write::Delete(ROLLOUT.to_owned()));
+            expect.push(stored.snapshot.unchanged(ROLLOUT));
+        }
+        self.transact(&expect, changes).await
     }
 
     /// Replaces the rollout, unless it has changed since `stored`.

@@ -17,18 +17,6 @@ use crate::{
     store::upgrade::Stored,
 };
 
-/// The rollout that `finish` and `abort` must complete. `None` if the last upgrade was begun with `prepare`.
-pub fn rollout_of(stored: &Stored) -> Option<&Rollout> {
-    let is_last = |it: &&Rollout| {
-        !it.has_ended()
-            || stored
-                .upgrade
-                .as_ref()
-                .is_none_or(|last| last.has_ended() && last.old.system_identifier == it.old)
-    };
-    stored.rollout.as_ref().filter(is_last)
-}
-
 /// The side that remains, once a command has chosen it.
 fn chosen(stage: Stage) -> Option<Side> {
     match stage {
@@ -113,9 +101,8 @@ impl Coordinator<'_> {
     pub async fn conclude(&self, kept: Side, deletes: bool) -> UpgradeResult {
         let work = async {
             let stored = self.store.upgrade().await?;
-            let mut rollout = rollout_of(&stored)
-                .cloned()
-                .ok_or_else(|| self.refuse("no upgrade has begun", ""))?;
+            let mut rollout =
+                stored.rollout.clone().ok_or_else(|| self.refuse("no upgrade has begun", ""))?;
             if chosen(rollout.stage) == Some(kept.other()) {
                 return Err(self.refuse(
                     "another command has ended the upgrade meanwhile",
