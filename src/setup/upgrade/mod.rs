@@ -6,6 +6,7 @@
 mod admission;
 mod carry;
 mod directories;
+mod links;
 mod settings_file;
 mod survey;
 mod units;
@@ -66,6 +67,7 @@ struct Record {
     rollout: u64,
     phase: Phase,
     /// Whether this node gets no part of the new cluster. Then the layout has only the paths of the old one.
+    #[serde(default)]
     is_left: bool,
     layout: Layout,
     /// Those of the second supervise, for its API and for HTTP.
@@ -359,6 +361,9 @@ impl Node {
     async fn clean(&mut self, deletes: bool) -> Result<(), ManagerError> {
         if self.record.phase != Phase::Cleaned {
             self.manager(&Task::Clean { deletes }).await?;
+            if self.record.phase == Phase::Returned {
+                links::renew(&self.record.layout)?;
+            }
             self.set_timer(false).await?;
             self.remove_units().await?;
             files::remove(&self.host.place.upgrade_password())?;

@@ -28,7 +28,7 @@ use crate::{
     },
     setup::{
         node,
-        upgrade::{Host, Record},
+        upgrade::{Host, Record, links},
     },
 };
 
@@ -328,6 +328,9 @@ fn places(layout: &Layout) -> Vec<String> {
         let [old, aside, new] =
             [&it.old, &it.retired(layout.from), &it.interim].map(|it| it.display().to_string());
         format!("at `finish`: rename {old} to {aside}, and {new} to {old}")
+    }));
+    lines.extend(links::to_old(layout).iter().map(|it| {
+        format!("at `finish`: let the link {} lead to Postgres {}, unless another cluster uses the old one", it.display(), layout.to)
     }));
     lines
 }
