@@ -307,6 +307,7 @@ impl SecondCluster for Patroni {
                 layout.cluster,
                 file.display()
             ),
+            "at `finish`: delete Patroni's keys for some seconds; meanwhile, stop any confd on a machine that is no node".to_owned(),
         ];
         steps.extend(changes::permanent_slots(&dynamic).map(|names| {
             format!("at `finish`: give it the permanent slots {names}, which keep WAL until their receivers know the new cluster")
