@@ -181,6 +181,10 @@ impl Node {
                     Some(Permissions::from_mode(0o600)),
                 )?);
             }
+            // It has become the first one in place of a node that is gone, so it has its own values.
+            if time == Time::Final && !first.exists() {
+                return Ok(());
+            }
             let own =
                 converted(&files::read_commented(&old.join(ALTERED)).unwrap_or_default(), layout)
                     .await;
