@@ -101,7 +101,8 @@ impl Setup for Patroni {
     async fn floating(&self, config: &Config) -> Vec<IpAddr> {
         let own = async { Ok::<_, ManagerError>(api(config).await?.own().await?) };
         let scope = own.await.ok().and_then(|it| Some(it.patroni["scope"].as_str()?.to_owned()));
-        scope.iter().flat_map(|it| vip_manager::of(it)).map(|(_, address)| address).collect()
+        let Some(scope) = scope else { return Vec::new() };
+        vip_manager::of(&scope).await.into_iter().map(|(_, address)| address).collect()
     }
 
     fn changes(&self) -> &'static [&'static str] {

@@ -2,21 +2,30 @@
 
 use std::net::IpAddr;
 
-use pgcm_system::{files, proc, running, user::FIRST_PERSON};
+use pgcm_system::{
+    files, proc, running,
+    user::{FIRST_PERSON, Identity},
+};
 
-use crate::manager::patroni::yaml;
+use crate::manager::{patroni::yaml, setup::USER};
 
 /// vip-manager can ask the REST API instead of the store.
 const PAGES: [&str; 4] = ["/leader", "/primary", "/master", "/read-write"];
 
 /// The ID and the address of each vip-manager of the cluster `scope`.
-pub(super) fn of(scope: &str) -> Vec<(u32, IpAddr)> {
-    let all = running::of("vip-manager").into_iter().filter(|it| it.uid < FIRST_PERSON);
-    let of = |process: running::Running| {
+pub(super) async fn of(scope: &str) -> Vec<(u32, IpAddr)> {
+    let (postgres, mut all) = (Identity::of(USER).ok(), Vec::new());
+    for process in running::of("vip-manager").into_iter().filter(|it| it.uid < FIRST_PERSON) {
         let read = |path: &str| files::read_commented(&process.path(path)).ok();
-        Some((process.pid, address(&process.args, &proc::environment(process.pid), read, scope)?))
-    };
-    all.filter_map(of).collect()
+        let look = async { address(&process.args, &proc::environment(process.pid), read, scope) };
+        // That user can send tasks to root, and a process can name any file.
+        let found = match postgres.as_ref().filter(|it| it.uid == process.uid) {
+            Some(user) => user.during(look).await.ok().flatten(),
+            None => look.await,
+        };
+        all.extend(found.map(|address| (process.pid, address)));
+    }
+    all
 }
 
 /// An argument wins over a variable, and that over the file. The second name of a setting is that before version 1.0.

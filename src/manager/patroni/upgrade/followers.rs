@@ -9,23 +9,28 @@ use nix::{
 };
 use pgcm_system::{
     files::{self, Owner},
-    running,
+    proc, running,
     user::FIRST_PERSON,
 };
 
 use crate::{
     machine::systemd::{self, systemctl},
-    manager::{ManagerError, patroni::vip_manager, upgrade::Site},
+    manager::{
+        ManagerError,
+        patroni::{upgrade::is_active, vip_manager},
+        upgrade::{Phase, Site},
+    },
 };
 
 /// After this time they go on by themselves.
 const EXPIRY: &str = "--on-active=10min";
 
 /// Those of this machine. Only the templates of a confd say what it follows, so each one counts.
-fn all(site: &Site<'_>) -> Vec<Pid> {
+async fn all(site: &Site<'_>) -> Vec<Pid> {
     let confd =
         running::of("confd").into_iter().filter(|it| it.uid < FIRST_PERSON).map(|it| it.pid);
-    let all = vip_manager::of(&site.layout.cluster).into_iter().map(|(pid, _)| pid).chain(confd);
+    let all =
+        vip_manager::of(&site.layout.cluster).await.into_iter().map(|(pid, _)| pid).chain(confd);
     all.map(|pid| Pid::from_raw(pid.cast_signed())).collect()
 }
 
@@ -40,14 +45,18 @@ fn timer(site: &Site<'_>) -> String {
     format!("pgcm-upgrade-thaw-{}", site.name)
 }
 
-/// Stops them, but only once in an upgrade.
+/// Stops them. Once the old cluster has stopped here, those whose time has expired go on: they have seen the keys go.
 pub(super) async fn freeze(site: &Site<'_>) -> Result<(), ManagerError> {
-    let (all, done) = (all(site), site.root_file("frozen"));
-    if all.is_empty() || done.exists() {
+    let (all, done) = (all(site).await, site.root_file("frozen"));
+    let pids = Vec::from_iter(all.iter().map(Pid::to_string)).join(" ");
+    let mark = format!("{pids} in {}", proc::boot());
+    let is_done = files::read(&done).is_ok_and(|it| it == mark)
+        && (site.phase >= Phase::Retired || is_active(&format!("{}.timer", timer(site))).await?);
+    if all.is_empty() || is_done {
         return Ok(());
     }
     thaw(site).await;
-    let script = format!("kill -CONT {}", Vec::from_iter(all.iter().map(Pid::to_string)).join(" "));
+    let script = format!("kill -CONT {pids}");
     systemd::detach(
         &["--collect", "--unit", &timer(site), EXPIRY],
         &["/bin/sh", "-c", &script],
@@ -55,11 +64,11 @@ pub(super) async fn freeze(site: &Site<'_>) -> Result<(), ManagerError> {
     )
     .await?;
     signal(&all, Signal::SIGSTOP);
-    Ok(files::replace(&done, "", Owner::Writer)?)
+    Ok(files::replace(&done, mark, Owner::Writer)?)
 }
 
 pub(super) async fn thaw(site: &Site<'_>) {
-    signal(&all(site), Signal::SIGCONT);
+    signal(&all(site).await, Signal::SIGCONT);
     // It may not exist.
     let _ = systemctl(&["stop", &format!("{}.timer", timer(site))]).await;
 }
