@@ -29,7 +29,8 @@ pub(super) fn findings(
         .into_iter()
         .filter_map(|it| match flaw(it, copy(it))? {
             flaw if !it.name.starts_with(upgrade::slots::PREFIX) => Some((flaw, it)),
-            _ => (!has_spare && !spare::is_any(&it.name)).then_some((Flaw::OfUpgrade, it)),
+            // A primary that is about to make its slots again has only the spare one.
+            _ => (!has_spare && !spare::is_seed(&it.name)).then_some((Flaw::OfUpgrade, it)),
         })
         .collect();
     let (mut findings, copying) = (Vec::new(), manager.advice(Advice::CopySlots));
@@ -181,7 +182,10 @@ mod tests {
         assert!(other.message.says("physical slots barman: "), "{other:?}");
 
         let wanted = [slot("upgrade_pgcm_7_1", 9), slot("upgrade_pgcm_7_spare", 1)];
-        let refused = |there| findings(survey, "pg02", &wanted, &[slot(there, 5)]).len();
-        assert_eq!(["upgrade_pgcm_7_seed", "upgrade_pgcm_7_spare"].map(refused), [1, 0]);
+        // Just after a failover the primary has only its spare slot.
+        for wanted in [&wanted[..], &wanted[1..]] {
+            let refused = |there| findings(survey, "pg02", wanted, &[slot(there, 5)]).len();
+            assert_eq!(["upgrade_pgcm_7_seed", "upgrade_pgcm_7_spare"].map(refused), [1, 0]);
+        }
     }
 }

@@ -200,6 +200,8 @@ pub struct Measured {
     pub confirmed: u64,
     /// Only of the passive cluster: the position in the other one's WAL of the last commit that it has.
     pub applied: u64,
+    /// When that was last seen to stand still, while no change was being applied.
+    pub idle_at: String,
 }
 
 impl Measured {

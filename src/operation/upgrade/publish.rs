@@ -50,7 +50,7 @@ impl Upgrader {
             }
             link::publish(&sql).await?;
             sql.allow(TRANSACTION_TIMEOUT).await?;
-            slots::create(&sql, &slot).await?;
+            slots::create(&sql, &slot, upgrade.has_safeguards).await?;
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ async fn pair() -> (Server, Server) {
         let database = format!("app{number}");
         primary.sql("postgres", &format!("CREATE DATABASE {database}")).await;
         primary.sql(&database, "CREATE TABLE t (n int); CREATE PUBLICATION p FOR ALL TABLES").await;
-        slots::create(&primary.session(&database).await, &format!("upgrade_pgcm_7_{number}"))
+        slots::create(&primary.session(&database).await, &format!("upgrade_pgcm_7_{number}"), true)
             .await
             .unwrap();
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     lsn::Lsn,
-    upgrade::{Answer, Sql},
+    upgrade::{Answer, Sql, spare},
 };
 
 /// It differs from the prefix of the resource agent, which drops slots that it does not know.
@@ -67,10 +67,13 @@ pub async fn others_have_logical(sql: &Sql) -> Answer<bool> {
 }
 
 /// Creates a slot in the database of `sql`, in place of one that exists. This waits for all transactions that write.
-pub async fn create(sql: &Sql, name: &str) -> Answer<()> {
+///
+/// Standbys that are set up for it may copy the slot, unless the upgrade `keeps_spares` and they can have one. With a copy,
+/// the subscriber would go on before anybody has looked whether the failover has lost commits.
+pub async fn create(sql: &Sql, name: &str, keeps_spares: bool) -> Answer<()> {
     drop_some(sql, &format!("slot_name = '{name}'")).await?;
-    // Standbys may copy it, if they are set up for that.
-    let failover = if sql.version >= 17 { ", false, false, true" } else { "" };
+    let is_copied = sql.version >= 17 && !(keeps_spares && spare::is_possible(sql).await?);
+    let failover = if is_copied { ", false, false, true" } else { "" };
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})"))
         .await
 }

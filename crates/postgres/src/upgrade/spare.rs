@@ -29,9 +29,9 @@ pub fn is_usable(name: &str) -> bool {
     name.starts_with(PREFIX) && name.ends_with(USABLE)
 }
 
-/// Whether the slot with this `name` is a spare one, or will be. It serves only its own node.
-pub fn is_any(name: &str) -> bool {
-    is_usable(name) || (name.starts_with(PREFIX) && name.ends_with(UNRIPE))
+/// Whether the slot with this `name` is yet to become a spare one.
+pub fn is_seed(name: &str) -> bool {
+    name.starts_with(PREFIX) && name.ends_with(UNRIPE)
 }
 
 /// Whether the standby of `sql` can make one. In earlier minor releases nothing can end a session that waits for a new slot,

@@ -215,6 +215,8 @@ impl<'a> Keeper<'a> {
             return Ok(Next::Rest);
         }
         let before = stored.report(side).unwrap_or_default();
+        // Two promotions can take the same number.
+        let is_rival = before.timeline == timeline && before.node != self.upgrades.node;
         let mut report = Report {
             node: self.upgrades.node.clone(),
             timeline,
@@ -225,7 +227,7 @@ impl<'a> Keeper<'a> {
                 .as_ref()
                 .filter(|_| side != upgrade.active)
                 .map(|it| it.attempt.clone()),
-            whole_timeline: before.whole_timeline,
+            whole_timeline: if is_rival { 0 } else { before.whole_timeline },
             keeps_slots: self.done.keeps_slots,
             is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
             is_clean: false,
@@ -331,7 +333,7 @@ impl<'a> Keeper<'a> {
             lag_bytes_per_second,
             next_transaction,
             confirmed,
-            applied: report.measured.applied,
+            ..report.measured.clone()
         };
         gauges.lag.set(lag_bytes.cast_signed());
         gauges.retained.set(retained_bytes.cast_signed());

@@ -31,7 +31,7 @@ pub(super) struct SpareWork {
     trouble: Trouble,
     /// On a primary: the position that its slot may have, the next such position, and since when that is safe.
     positions: Option<(Lsn, Lsn, Instant)>,
-    /// The times of the passive cluster's reports since this primary has missed its slots. `None` until then.
+    /// The times at which the passive cluster was idle, from its reports since this primary has missed its slots. `None` until then.
     reports: Option<BTreeSet<String>>,
 }
 
@@ -130,7 +130,7 @@ impl Keeper<'_> {
             else {
                 return Ok(None);
             };
-            reports.insert(measured.at);
+            reports.insert(measured.idle_at);
             // The first report may be older than the failover, and the second may lack changes that were on their way.
             if reports.len() < 3 {
                 return Ok(None);

@@ -43,7 +43,12 @@ impl Keeper<'_> {
             .filter(|_| !is_suspended && active.is_some_and(|it| !it.is_subscribed));
         let subscriptions = link::subscriptions(sql).await?;
         let positions = subscriptions.iter().filter_map(|it| it.position.parse::<Lsn>().ok());
-        report.measured.applied = positions.max().map_or(0, |it| it.0);
+        let (applied, measured) = (positions.max().map_or(0, |it| it.0), &mut report.measured);
+        let is_busy = subscriptions.iter().any(|it| it.is_applying || it.blocker.is_some());
+        if applied == measured.applied && !is_busy {
+            measured.idle_at.clone_from(&measured.at);
+        }
+        measured.applied = applied;
         for one in &subscriptions {
             if is_suspended && one.is_enabled {
                 link::disable(&self.database(&one.database).await?, false).await?;
@@ -101,7 +106,7 @@ impl Keeper<'_> {
         missing: &[(&str, String)],
     ) -> Result<(), KeepError> {
         for (database, slot) in missing {
-            slots::create(&self.database(database).await?, slot).await?;
+            slots::create(&self.database(database).await?, slot, upgrade.has_safeguards).await?;
         }
         if self.done.advanced_at.is_none_or(|at| at.elapsed() >= ADVANCE) {
             self.done.advanced_at = Some(Instant::now());
