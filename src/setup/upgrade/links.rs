@@ -30,14 +30,10 @@ pub(super) fn to_old(layout: &Layout) -> Vec<PathBuf> {
 
 /// Lets them lead to the new version, unless another cluster of the old one runs here, which may start by them.
 pub(super) fn renew(layout: &Layout) -> io::Result<()> {
-    let server = fs::canonicalize(layout.programs.old.join("postgres")).unwrap_or_default();
-    let is_server = |line: &str| {
-        line.split('\0')
-            .next()
-            .and_then(|it| fs::canonicalize(it).ok())
-            .is_some_and(|it| it == server)
-    };
-    if proc::pids().any(|pid| is_server(&proc::command_line(pid))) {
+    let Ok(server) = fs::canonicalize(layout.programs.old.join("postgres")) else { return Ok(()) };
+    // An update of the package may have replaced the file, and then the link has a suffix.
+    let is_server = |it: PathBuf| it.to_string_lossy().starts_with(&*server.to_string_lossy());
+    if proc::pids().any(|pid| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(is_server)) {
         return Ok(());
     }
     for link in to_old(layout) {
