@@ -76,6 +76,9 @@ pub struct Rollout {
     /// The nodes of the old cluster that get no part of the new one.
     #[serde(default)]
     pub left: Vec<String>,
+    /// Whether this upgrade or an earlier one has left the cluster on other machines or ports.
+    #[serde(default)]
+    pub has_moved: bool,
     /// Why the last command has stopped. Its terminal may be gone.
     pub failure: Option<String>,
 }

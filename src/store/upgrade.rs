@@ -82,6 +82,12 @@ impl Stored {
         self.rollout.as_ref().filter(|it| !it.has_ended())
     }
 
+    /// Whether an upgrade has left the cluster on other machines or ports. One with `prepare` does.
+    pub fn has_moved(&self) -> bool {
+        let has_switched = || self.upgrade.as_ref().is_some_and(|it| it.active == Side::New);
+        self.rollout.as_ref().map_or_else(has_switched, |it| it.has_moved)
+    }
+
     /// The command that works on the upgrade now.
     pub fn command(&self) -> Option<Attempt> {
         self.snapshot.parsed(UPGRADE_LOCK)
@@ -115,13 +121,7 @@ impl Store {
         let mut changes = vec![Write::Put(Put::new(STATE, encode(upgrade)))];
         let reports = [Side::Old, Side::New].map(|side| Write::Delete(side.key().to_owned()));
         changes.extend(reports.into_iter().filter(|_| anew));
-        let mut expect = vec![stored.snapshot.unchanged(STATE)];
-        if !upgrade.has_ended() && stored.rollout.as_ref().is_some_and(Rollout::has_ended) {
-            // `prepare` begins this upgrade, so no node has a part of its own in it.
-            changes.push(Write::Delete(ROLLOUT.to_owned()));
-            expect.push(stored.snapshot.unchanged(ROLLOUT));
-        }
-        self.transact(&expect, changes).await
+        self.transact(&[stored.snapshot.unchanged(STATE)], changes).await
     }
 
     /// Replaces the rollout, unless it has changed since `stored`.

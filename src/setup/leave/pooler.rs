@@ -69,8 +69,7 @@ impl Leaver {
             record.adopted.iter().flat_map(|it| &it.changed).any(Changed::stays_on_standby);
         let is_local = is_safe || stays_on_standby || primary == record.machine.name;
         // Then the cluster has its old ports and machines.
-        let is_in_place =
-            stored.rollout.as_ref().is_some_and(|it| it.has_ended() && it.left.is_empty());
+        let is_in_place = stored.rollout.as_ref().is_some_and(|it| it.has_ended() && !it.has_moved);
         let is_upgraded = !is_in_place
             && has_left(stored, |view| view.system_identifier == record.system_identifier);
         let works = |way: &OriginalRoute| match way {

@@ -52,7 +52,8 @@ impl Coordinator<'_> {
 
     /// Notes that the `rollout` has come to `stage`, and says what happens there.
     async fn enter(&self, rollout: &mut Rollout, stage: Stage) -> Result<(), StepError> {
-        let new = Rollout { stage, failure: None, ..rollout.clone() };
+        let has_moved = rollout.has_moved || (stage == Stage::Retiring && !rollout.left.is_empty());
+        let new = Rollout { stage, has_moved, failure: None, ..rollout.clone() };
         self.replace(Some(rollout), &new).await?;
         if let Some((_, words)) = stage.work().filter(|_| stage != Stage::Adopting) {
             (self.tell)(words);

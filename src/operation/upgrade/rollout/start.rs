@@ -183,6 +183,7 @@ impl Coordinator<'_> {
             first: self.node.clone(),
             others,
             left,
+            has_moved: stored.has_moved(),
             failure: None,
         };
         let steps =
