@@ -70,8 +70,10 @@ pub(crate) fn parent(path: &Path) -> &Path {
 pub(crate) async fn extensions(bindir: &Path) -> Option<BTreeSet<String>> {
     let shared = said(&bindir.join("pg_config"), "--sharedir").await?;
     let files = fs::read_dir(format!("{shared}/extension")).into_iter().flatten().flatten();
+    // A link may lead nowhere.
     Some(
         files
+            .filter(|it| it.path().exists())
             .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".control")?.to_owned()))
             .collect(),
     )
