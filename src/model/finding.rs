@@ -59,7 +59,7 @@ impl Finding {
     /// A finding if a check on `node` did not look for `what` in `unasked` databases.
     pub fn unasked(node: &str, what: &str, unasked: usize) -> Option<Self> {
         let words = format!(
-            "{what} in {unasked} of the databases on {node}; they are too many or too slow, or pgcm cannot log in there"
+            "{what} in {unasked} of the databases on {node}; they are too many or too slow, or the login or the query fails there"
         );
         (unasked > 0).then(|| Self::unchecked(words))
     }

@@ -139,7 +139,7 @@ impl Host {
         let path = format!("/run/pgcm-{}.lock", self.second.name());
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;
         Flock::lock(file, FlockArg::LockExclusiveNonblock)
-            .map_err(|_| Waiting("an earlier task is at work".to_owned()).into())
+            .map_err(|_| Waiting("its present task must end".to_owned()).into())
     }
 
     async fn nodes(&self) -> Result<Vec<invitation::Node>, ManagerError> {

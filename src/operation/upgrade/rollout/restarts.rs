@@ -82,6 +82,9 @@ impl Coordinator<'_> {
         let report =
             restart::run(options, &self.with(usual), &Watching { coordinator: self, returning })
                 .await;
+        for ms in report.steps.iter().filter_map(|it| it.clients_held_ms) {
+            (self.tell)(&format!("the rolling restart has held clients for {ms} ms"));
+        }
         let Some(Halt { reason, remedy, failover, .. }) = report.stopped else { return Ok(()) };
         if !self.overrides(&check) {
             self.findings.lock().extend(

@@ -75,7 +75,7 @@ impl Coordinator<'_> {
                         if let Some([done, _]) = progress.filter(|[done, _]| *done != copied) {
                             (copied, advanced) = (done, answered);
                         }
-                        let words = progress.map_or(what, |[done, all]| {
+                        let words = progress.map_or(format!("waiting: {what}"), |[done, all]| {
                             format!("copied {}", estimate.words(done, all))
                         });
                         (self.tell)(&format!("  {node}: {words}"));
