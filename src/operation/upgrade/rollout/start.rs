@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
+use futures_util::future::try_join_all;
 use pgcm_postgres::upgrade::{NAME, Sql, settings::all as all_settings};
 use pgcm_system::clock;
 
@@ -32,6 +33,9 @@ use crate::{
 
 /// Time limit for each wait for the new cluster, or for its lag to shrink.
 const LIMIT: Duration = Duration::from_secs(600);
+/// How many standbys copy the new primary at a time. It has no spare slot and no subscriber yet, which leaves room for a
+/// second base backup.
+const COPIES: usize = 2;
 const NEXT: &str = "run: pgcm upgrade switch";
 
 /// What the operator has said.
@@ -305,9 +309,10 @@ impl Coordinator<'_> {
         if rollout.stage == Stage::Building {
             self.each(rollout, &rollout.all(), Task::Configure).await?;
             self.on_first(rollout, Task::Launch).await?;
-            for task in [Task::Copy, Task::Launch] {
-                self.each(rollout, &rollout.others, task).await?;
+            for some in rollout.others.chunks(COPIES) {
+                try_join_all(some.chunks(1).map(|one| self.each(rollout, one, Task::Copy))).await?;
             }
+            self.each(rollout, &rollout.others, Task::Launch).await?;
             self.enter(rollout, Stage::Connecting).await?;
         }
         let stored = self.store.upgrade().await?;

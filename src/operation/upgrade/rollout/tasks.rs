@@ -89,12 +89,12 @@ impl Coordinator<'_> {
         }
     }
 
-    /// How many bytes a base backup of the passive cluster has, and will have.
+    /// How many bytes the slowest base backup of the passive cluster has, and will have.
     async fn copied(&self) -> Option<[u64; 2]> {
         let passive = self.store.upgrade().await.ok()?.passive?;
         let sql = self.login.server(&self.login.primary(&passive)).await.ok()?;
         let row =
-            sql.row("SELECT backup_streamed, backup_total FROM pg_stat_progress_basebackup").await;
+            sql.row("SELECT backup_streamed, backup_total FROM pg_stat_progress_basebackup ORDER BY 1 LIMIT 1").await;
         Some(row.ok()?.map(|it| it.parse().unwrap_or(0)))
     }
 
