@@ -20,7 +20,12 @@ END
 )
 mkdir ~/by-hand
 cd ~/by-hand || exit
+rules=$(psql -XAtc 'SHOW hba_file')
+echo 'local replication postgres peer' >> "$rules"
+psql -XAtc 'SELECT pg_reload_conf(), pg_sleep(0.2)' > /dev/null
 step copy "$old/pg_basebackup" -D old -c fast --no-manifest
+sed -i '$d' "$rules"
+psql -XAtc 'SELECT pg_reload_conf()' > /dev/null
 echo 'wal_level = logical' | tee old/postgresql.conf > old/postgresql.auto.conf
 echo 'local all all trust' > old/pg_hba.conf
 step recovery recover
