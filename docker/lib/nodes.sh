@@ -24,7 +24,7 @@ network_subnet() { docker network inspect --format '{{(index .IPAM.Config 0).Sub
 floating_address() {
   local first
   first=$(subnet=$(network_subnet) address pg01)
-  echo "${first%.*}.$((${first##*.} + 10))"
+  echo "${first%.*}.$((${first##*.} + 20))"
 }
 
 # The address of a node: the address of the subnet plus 10 and its number. app01 counts as 4.
