@@ -31,7 +31,7 @@ pub(super) struct SpareWork {
     trouble: Trouble,
     /// On a primary: the position that its slot may have, the next such position, and since when that is safe.
     positions: Option<(Lsn, Lsn, Instant)>,
-    /// The times at which the passive cluster was idle, from its reports since this primary has missed its slots. `None` until then.
+    /// `None` until this primary misses its slots. Then the times at which the passive cluster has reported to be idle.
     reports: Option<BTreeSet<String>>,
 }
 
