@@ -54,7 +54,7 @@ bootstrap() {
   local node
   for node in "${nodes[@]}"; do wait_until 60 "systemd on $node" booted "$node"; done
   say "the four machines run; creating Postgres on pg01 and cloning it"
-  as_postgres pg01 "$playground/init-primary" || fail "Postgres could not be created on pg01; see above"
+  as_postgres pg01 "$playground/init-primary" "$(segment_mb)" || fail "Postgres could not be created on pg01; see above"
   on_each clone_standby pg02 pg03 || fail "the standbys could not be cloned; see above"
   as_postgres pg01 "$playground/finish-primary" || fail "pg01's Postgres does not stop; see above"
   for node in "${pg_nodes[@]}"; do wait_until 60 "etcd on $node" etcd_is_healthy "$node"; done

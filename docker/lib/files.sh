@@ -2,14 +2,19 @@
 # `docker start` is enough.
 # shellcheck shell=bash
 
+# The size of WAL segments. A promotion copies the last one while clients wait.
+segment_mb() { if [ -n "${PGCM_PRODUCTION:-}" ]; then echo 16; else echo 4; fi; }
+
 # fill SEED NODE: prints a seed from docker/seeds with its @PLACEHOLDERS@ replaced.
 fill() {
-  local seed=$1 node=$2 host host_map=
+  local seed=$1 node=$2 host host_map='' connections=200 databases=app
+  [ -z "${PGCM_PRODUCTION:-}" ] || connections=500 databases=all
   for host in "${pg_nodes[@]}"; do host_map+="$host:$(container "$host");"; done
   sed -e "s|@NODE@|$node|g" -e "s|@ADDRESS@|$(address "$node")|g" \
     -e "s|@PG01@|$(address pg01)|g" -e "s|@PG02@|$(address pg02)|g" -e "s|@PG03@|$(address pg03)|g" \
     -e "s|@CLUSTER@|$cluster|g" -e "s|@SUBNET@|$subnet|g" -e "s|@VERSION@|$postgres_version|g" \
     -e "s|@CIB_SCHEMA@|$cib_schema|g" -e "s|@HOST_MAP@|$host_map|g" -e "s|@REP_MODE@|${wanted_mode:-sync}|g" \
+    -e "s|@CONNECTIONS@|$connections|g" -e "s|@DATABASES@|$databases|g" -e "s|@SEGMENT_MB@|$(segment_mb)|g" \
     -e "s|@SHARED_BUFFERS@|${PGCM_SHARED_BUFFERS:-64MB}|g" "$root/docker/seeds/$seed"
 }
 

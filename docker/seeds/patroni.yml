@@ -23,7 +23,7 @@ bootstrap:
       use_pg_rewind: true
       use_slots: true
       parameters:
-        max_connections: 200
+        max_connections: @CONNECTIONS@
         # For logical slots that survive a failover (Postgres 17).
         wal_level: logical
         wal_log_hints: 'on'
@@ -45,7 +45,7 @@ bootstrap:
     - locale: C.UTF-8
     - auth: peer
     # A promotion copies the last WAL segment while clients wait. The default size is 16 MB.
-    - wal-segsize: '4'
+    - wal-segsize: '@SEGMENT_MB@'
 
 postgresql:
   listen: 0.0.0.0:5432
@@ -67,7 +67,7 @@ postgresql:
     - local all postgres peer
     - local all all scram-sha-256
     - host app app 127.0.0.1/32 scram-sha-256
-    - host app app @SUBNET@ scram-sha-256
+    - host @DATABASES@ app @SUBNET@ scram-sha-256
     # Patroni asks its own Postgres for the timeline.
     - host replication replicator 127.0.0.1/32 scram-sha-256
     - host replication replicator @SUBNET@ scram-sha-256

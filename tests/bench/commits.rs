@@ -1,5 +1,7 @@
 //! What the instants of acknowledged commits tell: milliseconds since the measurement began.
 
+use std::ops::Range;
+
 /// Width of a bar of the picture.
 pub(crate) const BAR_MS: u32 = 20;
 /// How far the picture reaches on each side of its zero.
@@ -17,6 +19,19 @@ pub(crate) struct Gap {
 pub(crate) fn longest_gap(sorted: &[f64]) -> Option<Gap> {
     let gaps = sorted.windows(2).map(|pair| Gap { from_ms: pair[0], length_ms: pair[1] - pair[0] });
     gaps.max_by(|one, other| one.length_ms.total_cmp(&other.length_ms))
+}
+
+/// How long after `from_ms` a second begins with at least 90 % of the commits that a second of `usual` has. That second
+/// begins with a commit. `None` if there is none.
+pub(crate) fn recovery_ms(sorted: &[f64], usual: Range<f64>, from_ms: f64) -> Option<f64> {
+    let count = |span: Range<f64>| {
+        sorted.partition_point(|it| *it < span.end) - sorted.partition_point(|it| *it < span.start)
+    };
+    let wanted = 0.9 * count(usual.clone()) as f64 * 1_000.0 / (usual.end - usual.start);
+    let after = &sorted[sorted.partition_point(|it| *it < from_ms)..];
+    let gap = longest_gap(&[&[from_ms], after].concat())?;
+    let mut starts = after.iter().filter(|at| **at > gap.from_ms);
+    starts.find(|at| count(**at..**at + 1_000.0) as f64 >= wanted).map(|at| at - from_ms)
 }
 
 /// Commits in each bar of [`BAR_MS`], from [`REACH_MS`] before `zero_ms` to as much after it.
@@ -38,6 +53,15 @@ pub(crate) fn bars(commits: &[f64], zero_ms: f64) -> Vec<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_throughput_is_back_after_the_gap_and_after_the_slow_time_that_follows_it() {
+        let every = |ms: usize, span: Range<u32>| span.step_by(ms).map(f64::from);
+        let slow = Vec::from_iter(every(10, 0..1_020).chain(every(100, 1_500..3_000)));
+        assert_eq!(recovery_ms(&slow, 0.0..1_000.0, 1_000.0), None);
+        let all = Vec::from_iter(slow.into_iter().chain(every(10, 3_000..5_000)));
+        assert_eq!(recovery_ms(&all, 0.0..1_000.0, 1_000.0), Some(1_900.0));
+    }
 
     #[test]
     fn the_longest_gap_is_where_nobody_got_through() {

@@ -14,6 +14,7 @@ mod machine;
 mod markdown;
 mod measure;
 mod options;
+mod production;
 mod results;
 mod statistics;
 mod svg;

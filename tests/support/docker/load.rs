@@ -49,10 +49,12 @@ pub(crate) struct Seen {
     pub(crate) last_error: Option<Instant>,
     pub(crate) longest_wait: Duration,
     /// When that wait ended, to find it in the logs of the nodes.
-    longest_wait_ended_ms: u64,
+    pub(crate) longest_wait_ended_ms: u64,
     /// The longest wait of each committing client.
     pub(crate) longest_waits: Vec<Duration>,
     pub(crate) longest_login: Duration,
+    /// Where the rows were written.
+    databases: Vec<String>,
 }
 
 impl Seen {
@@ -82,11 +84,15 @@ impl Seen {
     /// # Panics
     /// When only a part of a transaction is there, or no transaction was tried.
     pub(crate) async fn lost(&self, cluster: &Cluster) -> usize {
-        // Patroni may demote a primary, and promote it again, a while after it could not reach etcd.
-        let answer = eventually("the rows can be read", || async {
-            connect(cluster).await?.simple_query("SELECT id FROM acknowledged").await
-        });
-        let answer = answer.await;
+        let (address, mut answer) = (cluster.address("app01").await, Vec::new());
+        for database in &self.databases {
+            // Patroni may demote a primary, and promote it again, a while after it could not reach etcd.
+            let read = eventually("the rows can be read", || async {
+                let client = connect_to_database(&address, POOL_PORT, database).await?;
+                client.simple_query("SELECT id FROM acknowledged").await
+            });
+            answer.extend(read.await);
+        }
         let stored: HashSet<&str> = rows(&answer).filter_map(|row| row.get(0)).collect();
         let is_stored = |id: &String| stored.contains(id.as_str());
         let torn = self.pairs.iter().find(|[one, other]| is_stored(one) != is_stored(other));
@@ -121,6 +127,7 @@ pub(crate) struct Load {
     committers: Vec<String>,
     /// The waits of earlier entries do not count.
     first_measured: AtomicUsize,
+    databases: Vec<String>,
 }
 
 impl Load {
@@ -153,18 +160,42 @@ impl Load {
         pace: Duration,
         wait_limit: Duration,
     ) -> Self {
-        let setup = connect(cluster).await.unwrap();
-        setup
-            .simple_query("CREATE TABLE IF NOT EXISTS acknowledged (id text PRIMARY KEY)")
-            .await
-            .unwrap();
+        Self::begin(cluster, &[], count, pace, wait_limit).await
+    }
+
+    /// As [`Self::start_paced`], but the clients are spread over `app` and these `others`.
+    pub(crate) async fn start_in(
+        cluster: &Cluster,
+        others: &[&str],
+        count: usize,
+        pace: Duration,
+    ) -> Self {
+        Self::begin(cluster, others, count, pace, hang_limit()).await
+    }
+
+    async fn begin(
+        cluster: &Cluster,
+        others: &[&str],
+        count: usize,
+        pace: Duration,
+        wait_limit: Duration,
+    ) -> Self {
+        let databases = Vec::from_iter(["app"].iter().chain(others).map(|it| (*it).to_owned()));
+        let address = cluster.address("app01").await;
+        for database in &databases {
+            let setup = connect_to_database(&address, POOL_PORT, database).await.unwrap();
+            let create = "CREATE TABLE IF NOT EXISTS acknowledged (id text PRIMARY KEY)";
+            setup.simple_query(create).await.unwrap();
+        }
         let (mut ledger, run) = (Ledger::default(), clock::unix_ms());
         let usual = writer(cluster, LOGINS.to_owned(), wait_limit).await;
         let committers = Vec::from_iter((0..count).map(|number| format!("{run}-{number}")));
         for (name, number) in committers.iter().cloned().zip(0..) {
             // Spread, so that they do not all come at once.
             let delay = pace * number / u32::try_from(count).unwrap();
-            let writer = Writer { name, pace, delay, ..usual.clone() };
+            let conninfo =
+                conninfo(&address, POOL_PORT, &databases[number as usize % databases.len()]);
+            let writer = Writer { name, conninfo, pace, delay, ..usual.clone() };
             ledger.add(writer, |session, name, number| {
                 Box::pin(insert(session, format!("{name}-{number}")))
             });
@@ -172,7 +203,7 @@ impl Load {
         ledger.add(Writer { reconnects: true, pause: LOGIN_EVERY, ..usual }, |session, _, _| {
             Box::pin(async { session.client.simple_query("SELECT 1").await.map(|_| Ids::new()) })
         });
-        Self { ledger, committers, first_measured: AtomicUsize::new(0) }
+        Self { ledger, committers, first_measured: AtomicUsize::new(0), databases }
     }
 
     /// Waits for fresh commits, if need be until the cluster has recovered.
@@ -243,7 +274,7 @@ impl Load {
         }
         let longest = |name: &str| waits.get(name).copied().unwrap_or_default();
         let longest_waits = self.committers.iter().map(|name| longest(name)).collect();
-        Seen { longest_waits, longest_login: longest(LOGINS), ..seen }
+        Seen { longest_waits, longest_login: longest(LOGINS), databases: self.databases, ..seen }
     }
 }
 
