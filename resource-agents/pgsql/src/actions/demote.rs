@@ -42,8 +42,9 @@ const RECOVERY_ENDS: Duration = Duration::from_secs(1);
 /// How long a step may take without which `demote` fails. Only an overloaded machine needs more than a moment.
 const SLOW: Duration = Duration::from_secs(20);
 
-/// Shuts the primary down and starts it as a standby of the node that will be promoted. If it has only its archive to
-/// finish, the next monitor starts it, because the promotion of that node waits for this action.
+/// Shuts the primary down and starts it as a standby of the node that will be promoted. The promotion of that node
+/// waits for this action. So the next monitor starts the server if it has only its archive to finish, or if the new primary
+/// does not need it for its first commits.
 ///
 /// That node is asked whether it received the shutdown checkpoint. If it did not, it loses its promotion
 /// score and this node gets its own score back, so that Pacemaker promotes this node again.
@@ -118,7 +119,7 @@ async fn continue_as_standby(
     cib: &Cib,
     control: Option<ControlData>,
     ended: &watch::Sender<Option<End>>,
-    asked: Option<Asked>,
+    mut asked: Option<Asked>,
 ) -> Result<OcfCode, Failure> {
     if let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) {
         warn!(agent.log, "Pacemaker did not promote this server, so there is nothing to hand over; `start` decides \
@@ -134,6 +135,14 @@ async fn continue_as_standby(
     let end = end_of(agent, &control);
     ended.send_replace(end);
     let candidates = cib.promotable_other_than(&agent.node, agent.names());
+    if let (Some(end), Some(asked)) = (end, asked.as_mut())
+        && can_return_later(agent, cib, &candidates)
+    {
+        asked.collect(end.until).await;
+        if asked.hold == asked.count && unfinished::remember(agent, Unfinished::Archive).is_ok() {
+            return Ok(demoted(agent));
+        }
+    }
     let (proven, started) = tokio::join!(
         hand_over(agent, &candidates, end, asked),
         demoted::start_standby(agent, candidates.last().copied())
@@ -141,6 +150,16 @@ async fn continue_as_standby(
     proven?;
     started?;
     Ok(demoted(agent))
+}
+
+/// Whether this is a planned move after which commits need not wait for this node, because a third one follows the target.
+fn can_return_later(agent: &Agent, cib: &Cib, candidates: &[&Node]) -> bool {
+    let names = agent.names();
+    let [target] = candidates else { return false };
+    let follows = |it: &Node| {
+        it.name != target.name && it.online && it.data_status(names) == Some(DataStatus::Potential)
+    };
+    target.is_target(names) && cib.nodes.values().any(follows)
 }
 
 fn demoted(agent: &Agent) -> OcfCode {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::pid_file::Phase;
+use tokio::time::sleep;
 
 use crate::{
     cib::Node,
@@ -21,6 +22,8 @@ const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
 /// How long a monitor waits for that. Pacemaker runs the first one right after `demote`, while it promotes the other
 /// node, but it plans nothing new until that monitor has ended.
 const ARCHIVED_SOON: Duration = Duration::from_secs(2);
+/// A demoted primary starts no earlier. Until then its start would take processors or WAL from its successor.
+const SUCCESSOR_FIRST: Duration = Duration::from_millis(700);
 
 /// Starts the stopped server as a standby of `candidate`.
 pub(crate) async fn start_standby(agent: &Agent, candidate: Option<&Node>) -> Result<(), Failure> {
@@ -50,7 +53,13 @@ pub(crate) async fn has_archived(agent: &Agent) -> bool {
         || unfinished::file(agent).age().is_none_or(|age| age > ARCHIVED_WITHIN)
 }
 
-/// Does what is left of a `demote` that did not wait for the archiver: starts the server as a standby. An archive that
+/// Waits until the successor of this demoted primary has had the time to serve its first clients.
+pub(crate) async fn give_way(agent: &Agent) {
+    let since = unfinished::file(agent).age().unwrap_or(SUCCESSOR_FIRST);
+    sleep(agent.share(4, SUCCESSOR_FIRST.saturating_sub(since))).await;
+}
+
+/// Does what is left of a `demote` that has ended early: starts the server as a standby. An archive that
 /// takes too long is left, and lacks WAL then.
 ///
 /// Like `demote`, this changes no attribute, because clients may be waiting for the promotion of another node.

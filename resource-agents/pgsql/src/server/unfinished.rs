@@ -32,7 +32,7 @@ named_enum! {
     /// this one as running. During a promotion the status does not change.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) enum Unfinished {
-        /// The archiver of a primary that was demoted. The server accepts no connections any more.
+        /// The archiver of a primary that was demoted, and the promotion of its successor. The server accepts no connections.
         Archive = "HS:archiving",
         /// `pg_rewind`. The server does not run yet.
         Rewind = "HS:rewinding",

@@ -73,6 +73,31 @@ fn the_first_commit_of_a_new_primary_survives_its_death() {
     }
 }
 
+#[test]
+fn an_old_primary_that_nobody_waits_for_starts_after_the_promotion() {
+    let cluster = three("sync");
+    cluster.move_to("pg02");
+    cluster.act("pg01", "demote").with(0);
+    assert_eq!(cluster.pid("pg01"), None);
+    cluster.streams("pg02", "pg03");
+    cluster.act("pg02", "promote").with(0);
+    cluster.sql("pg02", "create table first_commit as select 1 as n");
+    cluster.act("pg01", "monitor").with(0);
+    cluster.act("pg02", "monitor").with(8);
+    cluster.gets_table("pg01", "first_commit");
+}
+
+/// Pacemaker does that if the move is withdrawn at this moment.
+#[test]
+fn an_old_primary_that_has_not_started_yet_can_be_promoted_again() {
+    let cluster = three("sync");
+    cluster.sql("pg01", "create table before as select 1 as n");
+    cluster.move_to("pg02");
+    cluster.act("pg01", "demote").with(0);
+    cluster.act("pg01", "promote").with(0);
+    assert_eq!(cluster.sql("pg01", "select n from before where not pg_is_in_recovery()"), "1");
+}
+
 /// Without help Postgres ends with `PANIC: invalid magic number 0000 in WAL segment`.
 #[test]
 fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_segment() {
