@@ -39,7 +39,7 @@ pub(crate) async fn findings(
     findings.extend(blocked_replay(node, &blockers?));
     let missing = missing?;
     findings.extend(extensions::missing_files(node, &missing.found));
-    findings.extend(Finding::unasked(node, "the files of extensions", missing.unasked));
+    findings.extend(Finding::unasked(node, "the files of extensions", &missing));
     match archive.transpose() {
         Ok(takes) => findings.extend(takes.and_then(|takes| archive::slow_archive(node, takes))),
         Err(error) => {

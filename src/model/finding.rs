@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use pgcm_postgres::observer::databases::Survey;
 use pgcm_system::printable::one_line;
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
@@ -56,12 +57,13 @@ impl Finding {
         Check::Unchecked.warn(what, "")
     }
 
-    /// A finding if a check on `node` did not look for `what` in `unasked` databases.
-    pub fn unasked(node: &str, what: &str, unasked: usize) -> Option<Self> {
-        let words = format!(
-            "{what} in {unasked} of the databases on {node}; they are too many or too slow, or the login or the query fails there"
-        );
-        (unasked > 0).then(|| Self::unchecked(words))
+    /// A finding if the `survey` of `what` on `node` has left out databases.
+    pub fn unasked(node: &str, what: &str, survey: &Survey) -> Option<Self> {
+        let (database, why) = survey.first_unasked.as_ref()?;
+        let count = survey.unasked;
+        Some(Self::unchecked(format!(
+            "{what} in {count} of the databases on {node}, such as {database}: {why}"
+        )))
     }
 
     pub fn on(self, node: &str) -> Self {

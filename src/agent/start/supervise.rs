@@ -77,6 +77,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         daemon.spawn(name, task);
     }
 
+    daemon.spawn_until_stop("catalogs", postgres.for_checks().learn_catalogs());
     deliver_events(config, &mut daemon, &manager, &metrics);
     let page = Arc::new(SupervisePage {
         node: node.clone(),

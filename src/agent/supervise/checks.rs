@@ -100,7 +100,7 @@ impl SuperviseChecks {
         match unlogged {
             Ok(unlogged) => {
                 findings.extend(losses::unlogged_tables(&unlogged.found));
-                findings.extend(Finding::unasked(&self.node, "unlogged tables", unlogged.unasked));
+                findings.extend(Finding::unasked(&self.node, "unlogged tables", &unlogged));
             }
             Err(error) => findings.push(self.unchecked("unlogged tables", &error)),
         }
@@ -322,7 +322,7 @@ impl Checks for SuperviseChecks {
         }
         let collations = self.postgres.collations().await;
         let collations = collations.map_err(|it| gap("collations", it)).unwrap_or_default();
-        all.collations = collations.found;
+        all.collations.clone_from(&collations.found);
         let salts = self.postgres.salts().await;
         all.secrets = salts.map_err(|it| gap("passwords", it)).unwrap_or_default();
         let libraries = self.postgres.preloaded_libraries().await;
@@ -332,7 +332,7 @@ impl Checks for SuperviseChecks {
         all.connection_limit = supplies.connections.try_into().unwrap_or_default();
         let settings = self.postgres.client_settings().await;
         all.client_settings = settings.map_err(|it| gap("settings", it)).unwrap_or_default();
-        all.gaps.extend(Finding::unasked(&self.node, "collations", collations.unasked));
+        all.gaps.extend(Finding::unasked(&self.node, "collations", &collations));
         all.gaps.retain(|_| takes_part);
         all
     }

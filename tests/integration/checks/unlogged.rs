@@ -41,3 +41,31 @@ async fn a_slow_database_gets_as_much_time_as_the_operator_allows_for_queries() 
     let options = PostgresOptions { query_timeout: Duration::from_secs(120), ..server.options() };
     assert_eq!(Postgres::new(options).unlogged_tables().await.expect("an answer").unasked, 0);
 }
+
+#[tokio::test]
+async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_one_is_asked() {
+    let server = start_postgres().await;
+    let sql = connect(server.port, "postgres").await.expect("connected");
+    let create = async |name: &str, content: &str| {
+        sql.batch_execute(&format!("CREATE DATABASE {name} STRATEGY file_copy")).await.expect(name);
+        connect(server.port, name).await.expect(name).batch_execute(content).await.expect(name);
+    };
+    for number in 10..22 {
+        create(&format!("tenant{number}"), "").await;
+    }
+    create("zebra", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
+    let asked = Postgres::new(server.options());
+    asked.learn_due_catalogs().await.expect("learnt");
+    create("zoo", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
+    // Any session there would fail, and count as a database that has not passed.
+    let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname LIKE 'tenant%'";
+    sql.batch_execute(closed).await.expect("set");
+
+    let survey = asked.for_checks().unlogged_tables().await.expect("an answer");
+    assert_eq!(survey.found, ["zebra.public.seen", "zoo.public.seen"]);
+    assert_eq!(survey.unasked, 0);
+    assert_eq!(asked.missing_files().await.expect("an answer").unasked, 0);
+    assert_eq!(asked.collations().await.expect("an answer").unasked, 0);
+    let unlearnt = Postgres::new(server.options()).unlogged_tables().await.expect("an answer");
+    assert_eq!(unlearnt.unasked, 12);
+}

@@ -1,7 +1,11 @@
 //! The libraries by which databases sort text. If they differ between two nodes, an index that one has built is corrupt
 //! for the other: <https://wiki.postgresql.org/wiki/Locale_data_changes>.
 
-use crate::observer::{Postgres, PostgresError, databases::Survey, row::names};
+use crate::observer::{
+    Postgres, PostgresError,
+    databases::{Question, Survey},
+    row::names,
+};
 
 /// A database names its locale by any spelling, such as `en_US.UTF-8` for `en_US.utf8`. The locale `C` has no version.
 /// The provider `b` is Postgres itself.
@@ -28,13 +32,13 @@ pub(crate) const OF_INDEXES: &str = "
      WHERE pg_collation_actual_version(oid) IS NOT NULL";
 
 impl Postgres {
-    /// The versions that the databases of this server and their indexes use here, such as `libc 2.41`, in order. Looks
-    /// for indexes in up to 50 databases, and for no longer than a query may take.
+    /// The versions that the databases of this server and their indexes use here, such as `libc 2.41`, in order.
     pub async fn collations(&self) -> Result<Survey, PostgresError> {
         const WHAT: &str = "report how it sorts text";
         let of_databases = names(WHAT, &self.query(WHAT, COLLATIONS, &[]).await?)?;
-        let limit = self.options.query_timeout;
-        let mut all = self.ask_databases(WHAT, OF_INDEXES, limit, |_| None).await?;
+        let question =
+            Question { what: WHAT, sql: OF_INDEXES, kind: |it| it.collations, meaning: |_| None };
+        let mut all = self.ask_databases(question).await?;
         all.found.extend(of_databases);
         all.found.sort();
         all.found.dedup();

@@ -1,60 +1,109 @@
 //! Questions that only a session in each database can answer.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 
-use tokio::time::timeout;
+use pgcm_system::error::chain;
+use serde::Deserialize;
+use tokio::time::{Instant, timeout_at};
 
-use crate::observer::{Postgres, PostgresError, refused, row::names};
+use crate::observer::{Postgres, PostgresError, catalogs::Kinds, refused, row::names};
 
 /// A session in a template would prevent `CREATE DATABASE`.
 const DATABASES: &str = "
-    SELECT datname::text AS name FROM pg_database
+    SELECT oid::bigint, datname::text AS name FROM pg_database
      WHERE datallowconn AND NOT datistemplate
      ORDER BY datname";
-/// Each database needs a session of its own.
-const MOST: usize = 50;
+/// A database may have changed since it was found to be like another. So those are asked too, until this time is over.
+const SPARE_TIME: Duration = Duration::from_millis(250);
 
-/// The names that a database answers with.
-type Names = Result<Vec<String>, PostgresError>;
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Database {
+    pub(super) oid: u32,
+    pub(super) name: String,
+}
+
+/// A question for each database.
+pub(super) struct Question {
+    /// For errors: what the server is asked to do.
+    pub(super) what: &'static str,
+    /// It returns a column `name`.
+    pub(super) sql: &'static str,
+    /// Databases of the same kind give the same answer.
+    pub(super) kind: fn(Kinds) -> String,
+    /// An error counts as an answer if this has a name for it.
+    pub(super) meaning: fn(&PostgresError) -> Option<String>,
+}
 
 /// What was found in the databases of a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
     /// In order, and each once.
     pub found: Vec<String>,
-    /// How many databases were not asked, or did not answer.
+    /// How many databases were not asked, or did not answer, and are not like one that has.
     pub unasked: usize,
+    /// The first of them, and the reason.
+    pub first_unasked: Option<(String, String)>,
 }
 
 impl Postgres {
-    /// Runs `sql`, which returns a column `name`, in up to 50 databases in the order of their names, for no longer than
-    /// `limit`. An error counts as an answer if `meaning` has a name for it.
-    pub(super) async fn ask_databases(
-        &self,
-        what: &'static str,
-        sql: &str,
-        limit: Duration,
-        meaning: fn(&PostgresError) -> Option<String>,
-    ) -> Result<Survey, PostgresError> {
-        const WHAT: &str = "list its databases";
-        let databases = names(WHAT, &self.query(WHAT, DATABASES, &[]).await?)?;
-        let (mut found, mut unasked) = (BTreeSet::new(), databases.len());
-        let ask = async {
-            for database in databases.iter().take(MOST) {
-                let answer = self.ask_database(database, what, sql).await;
-                if let Some(names) = answer.map_or_else(|it| Some(vec![meaning(&it)?]), Some) {
-                    found.extend(names);
-                    unasked -= 1;
-                }
-            }
-        };
-        let _ = timeout(limit, ask).await;
-        Ok(Survey { found: found.into_iter().collect(), unasked })
+    /// The databases that accept sessions, in the order of their names.
+    pub(super) async fn databases(&self) -> Result<Vec<Database>, PostgresError> {
+        self.all("list its databases", DATABASES, &[]).await
     }
 
-    async fn ask_database(&self, database: &str, what: &'static str, sql: &str) -> Names {
-        let client = self.connect_to(database, self.options.query_timeout).await?;
-        let rows = client.query_typed(sql, &[]).await;
-        names(what, &rows.map_err(|source| refused(what, source))?)
+    /// Asks one database of each kind and all unknown ones, for no longer than a query may take. Then it asks the others.
+    pub(super) async fn ask_databases(&self, question: Question) -> Result<Survey, PostgresError> {
+        let (limit, begun) = (self.options.query_timeout, Instant::now());
+        let with_kind = |it: Database| (self.catalogs.kinds(&it).map(question.kind), it.name);
+        let (mut survey, mut found) = (Survey::default(), BTreeSet::new());
+        let (mut answered, mut alike) = (HashSet::new(), Vec::new());
+        for (kind, name) in self.databases().await?.into_iter().map(with_kind) {
+            if kind.as_ref().is_some_and(|it| answered.contains(it)) {
+                alike.push(name);
+                continue;
+            }
+            match self.ask_database(&name, &question, begun + limit).await {
+                Ok(names) => {
+                    found.extend(names);
+                    answered.extend(kind);
+                }
+                Err(why) => {
+                    survey.unasked += 1;
+                    survey.first_unasked.get_or_insert((name, why));
+                }
+            }
+        }
+        for name in alike {
+            let answer = self.ask_database(&name, &question, begun + SPARE_TIME.min(limit)).await;
+            found.extend(answer.unwrap_or_default());
+        }
+        Ok(Survey { found: found.into_iter().collect(), ..survey })
+    }
+
+    /// The answer of one `database`, or why there is none `until` then.
+    async fn ask_database(
+        &self,
+        database: &str,
+        question: &Question,
+        until: Instant,
+    ) -> Result<Vec<String>, String> {
+        let (Question { what, sql, meaning, .. }, limit) = (question, self.options.query_timeout);
+        let late = || {
+            format!(
+                "it was not reached within {limit:?}; supervise needs about a minute to learn a thousand new databases"
+            )
+        };
+        if Instant::now() >= until {
+            return Err(late());
+        }
+        let asked = async {
+            let rows = self.connect_to(database, limit).await?.query_typed(sql, &[]).await;
+            names(what, &rows.map_err(|source| refused(what, source))?)
+        };
+        let answer = timeout_at(until, asked).await.map_err(|_| late())?;
+        answer.or_else(|error| Ok(vec![meaning(&error).ok_or_else(|| chain(&error).to_string())?]))
     }
 }

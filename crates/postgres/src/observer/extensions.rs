@@ -3,7 +3,10 @@
 
 use tokio_postgres::error::SqlState;
 
-use crate::observer::{Postgres, PostgresError, databases::Survey};
+use crate::observer::{
+    Postgres, PostgresError,
+    databases::{Question, Survey},
+};
 
 /// Libraries of this database's functions that are not here, and extensions that are newer than their files. Older ones
 /// work with newer files. Like Postgres, this looks for a library with and without `.so`, and for a bare name in each
@@ -28,11 +31,16 @@ const MISSING: &str = r"
 const PRELOADED: &str = "SELECT current_setting('shared_preload_libraries') AS libraries";
 
 impl Postgres {
-    /// What the databases use and this server lacks, such as `$libdir/postgis-3`. Looks into up to 50 databases, and
-    /// for no longer than a query may take.
+    /// What the databases use and this server lacks, such as `$libdir/postgis-3`.
     pub async fn missing_files(&self) -> Result<Survey, PostgresError> {
-        const WHAT: &str = "look for the files of extensions";
-        self.ask_databases(WHAT, MISSING, self.options.query_timeout, missing_for_all).await
+        let what = "look for the files of extensions";
+        self.ask_databases(Question {
+            what,
+            sql: MISSING,
+            kind: |it| it.files,
+            meaning: missing_for_all,
+        })
+        .await
     }
 
     /// The value of `shared_preload_libraries`.

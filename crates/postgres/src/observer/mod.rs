@@ -3,6 +3,8 @@
 //! The connection is reused for the next query. After an error or a timeout it is closed, because a statement may
 //! still be running on it.
 
+mod catalogs;
+pub mod checkpoint;
 pub mod client_settings;
 pub mod collations;
 pub mod commits;
@@ -141,6 +143,7 @@ pub struct Postgres {
     options: PostgresOptions,
     pool: Arc<Pool>,
     priority: Priority,
+    catalogs: Arc<catalogs::Catalogs>,
 }
 
 /// `CASE` avoids functions that fail in recovery. This is asked all the time, so it must not use a transaction ID.
@@ -211,7 +214,12 @@ const DELAYS: &str = "
 
 impl Postgres {
     pub fn new(options: PostgresOptions) -> Self {
-        Self { options, pool: Arc::new(Pool::new()), priority: Priority::Urgent }
+        Self {
+            options,
+            pool: Arc::new(Pool::new()),
+            priority: Priority::Urgent,
+            catalogs: Arc::default(),
+        }
     }
 
     /// The same server for checks, which ask much at once. Their queries take turns on a few connections, and the wait
@@ -219,7 +227,7 @@ impl Postgres {
     #[must_use]
     pub fn for_checks(&self) -> Self {
         let (options, pool) = (self.options.clone(), self.pool.clone());
-        Self { options, pool, priority: Priority::Ordinary }
+        Self { options, pool, priority: Priority::Ordinary, catalogs: self.catalogs.clone() }
     }
 
     /// Whether the server runs on this machine.

@@ -1,6 +1,9 @@
 //! Tables that are empty after a failover.
 
-use crate::observer::{Postgres, PostgresError, databases::Survey};
+use crate::observer::{
+    Postgres, PostgresError,
+    databases::{Question, Survey},
+};
 
 /// The size of the file, because `pg_relation_size` waits for locks. An unlogged sequence starts again, which matters
 /// unless it belongs to an unlogged table.
@@ -15,15 +18,15 @@ const UNLOGGED: &str = "
      ORDER BY name LIMIT 10";
 
 impl Postgres {
-    /// Unlogged tables that are not empty, such as `shop.public.cart`: up to ten of each database. Looks into up to 50
-    /// databases, and for a quarter of the limit for a query: this only warns, and other checks need the time.
+    /// Unlogged tables that are not empty, such as `shop.public.cart`: up to ten of each database that is asked.
     pub async fn unlogged_tables(&self) -> Result<Survey, PostgresError> {
-        self.ask_databases(
-            "list its unlogged tables",
-            UNLOGGED,
-            self.options.query_timeout / 4,
-            |_| None,
-        )
+        let what = "list its unlogged tables";
+        self.ask_databases(Question {
+            what,
+            sql: UNLOGGED,
+            kind: |it| it.unlogged,
+            meaning: |_| None,
+        })
         .await
     }
 }
