@@ -352,10 +352,8 @@ mod tests {
             user: "app".into(),
             mode: mode.into(),
             busy_servers: busy,
-            idle_servers: 0,
-            logins: 0,
             active_clients: busy,
-            waiting_clients: 0,
+            ..Pool::default()
         };
         let mut process = healthy();
         process.pools = vec![pool("transaction", 3), pool("session", 0)];

@@ -38,6 +38,7 @@ pub(crate) async fn run(
         (args.target, args.dry_run, args.overrides);
     (options.attempts, options.terminate_after) =
         (args.attempts, args.terminate_blockers_after.map(Span::get));
+    options.max_wait = args.max_wait.map(Span::get);
     let report = failover::run(&command.context).await;
     let is_watched = command.live.is_some() && std::io::stdout().is_terminal();
     let write = |terminal| page(&report, terminal, is_watched);

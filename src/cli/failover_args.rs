@@ -20,6 +20,10 @@ pub struct Failover {
     #[arg(long = "override", value_name = "CHECK", long_help = about_overrides())]
     pub overrides: Vec<String>,
 
+    /// Refuse, before anybody is held, if clients would probably wait longer than this. `--dry-run` shows the prediction
+    #[arg(long, value_name = "SPAN")]
+    pub max_wait: Option<Span>,
+
     /// The longest time for which a try that fails holds clients [default: from the configuration]
     #[arg(long, value_name = "SPAN")]
     pub drain_budget: Option<Span>,

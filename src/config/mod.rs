@@ -323,6 +323,9 @@ section! {
         ///
         /// Up to half of it, and at most 30 s, is for waiting until the target may take over.
         "prepare-timeout" prepare_timeout: Span = secs(60),
+        /// How long the target may read the primary's hot pages before clients are paused. That needs the extensions
+        /// `pg_buffercache` and `pg_prewarm`. Zero: it reads none.
+        "warm-timeout" warm_timeout: Span = secs(20),
         /// How long pgcm looks for a moment at which all transactions end soon. Clients work meanwhile. Zero: one try at
         /// once, which may take `pause-timeout`.
         "drain-timeout" drain_timeout: Span = secs(120),

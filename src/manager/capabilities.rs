@@ -73,6 +73,11 @@ pub trait MovePrimary: Send + Sync {
         None
     }
 
+    /// For how long the cluster manager would do nothing while clients wait for a move to `target`, and why.
+    async fn idle_time(&self, _target: &str) -> Option<(Duration, &'static str)> {
+        None
+    }
+
     /// Returns pgcm's request, if the cluster manager still has one.
     async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError>;
 

@@ -6,7 +6,10 @@ use pgcm_postgres::{facts::LocalFacts, terminated::Terminated};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::{Attempt, ClusterView, Format, Observation, Primary, Since, rewind::Rewind};
+use crate::model::{
+    Attempt, ClusterView, Format, Observation, Primary, Since, prediction::Prediction,
+    rewind::Rewind,
+};
 
 /// Prefix of the keys, below the namespace.
 pub const HISTORY: &str = "/history/";
@@ -97,6 +100,11 @@ pub struct Change {
     pub duration_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients_held_ms: Option<u64>,
+    /// The longest wait of a client, with the login of its pool to the new primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients_waited_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prediction: Option<Prediction>,
     /// Unplanned only: from the last time that the old primary was seen in place until the new one was
     /// published. Absent if the supervise on the new primary had not seen the old one.
     #[serde(skip_serializing_if = "Option::is_none")]

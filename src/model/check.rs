@@ -121,6 +121,8 @@ catalogue! {
     BlockedReplay "blocked-replay" Loss => Promotion,
     /// Warns 30 days before a certificate of pgcm expires, and 14 days before one of Postgres.
     Certificate "certificate",
+    /// Warns afterwards: clients left a PgBouncer without an answer during the pause, or before their pool had logged in again.
+    ClientErrors "client-errors",
     /// Refuses if a timeout of PgBouncer is below `pause-expiry`, and warns below twice that.
     ClientLimits "client-limits" Overridable,
     /// Warns: clients get other settings on the target, such as `search_path`.
@@ -173,6 +175,8 @@ catalogue! {
     LoginRetry "login-retry",
     /// Refuses: the cluster manager would move nothing.
     Maintenance "maintenance" => Stop,
+    /// Refuses: the predicted wait of clients is longer than `--max-wait`.
+    MaxWait "max-wait" => Stop,
     /// Refuses: `pause-expiry` leaves less than twice the median of past moves.
     MoveTime "move-time" => Stop,
     /// Refuses: `etcd.namespace` is the prefix of a Patroni cluster.

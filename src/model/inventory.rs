@@ -5,7 +5,7 @@ use pgcm_postgres::{
     terminated::Backend,
 };
 
-use crate::model::Finding;
+use crate::model::{Costs, Finding};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inventory {
@@ -24,6 +24,7 @@ pub struct Inventory {
     pub connections: Option<Connections>,
     /// How many connections its Postgres accepts, or its pools may open to the primary. 0 if that is not known.
     pub connection_limit: u64,
+    pub costs: Costs,
     /// What it could not find out. An empty list above would otherwise pass every check.
     pub gaps: Vec<Finding>,
 }

@@ -20,6 +20,7 @@ pub mod login;
 pub mod machine;
 pub mod observation;
 pub mod operation;
+pub mod prediction;
 pub mod registration;
 pub mod rewind;
 pub mod rollout;
@@ -43,5 +44,6 @@ pub use self::{
     login::{Admission, Login, STRANGER},
     machine::{MACHINES, Machine},
     observation::{Member, Observation, UnknownNode, WithoutRequest},
+    prediction::Costs,
     registration::{AGENTS, AgentKind, NewerAgent, Registered, Registration},
 };

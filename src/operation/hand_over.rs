@@ -114,6 +114,7 @@ pub fn options(usual: OperationOptions, limit: Duration) -> OperationOptions {
         terminate_after: Some(usual.pause_timeout / 2),
         lock_timeout: limit / 4,
         prepare_timeout: usual.prepare_timeout.min(limit / 3),
+        warm_timeout: Duration::ZERO,
         drain_timeout: usual.drain_timeout.min(limit / 3),
         ..usual
     }

@@ -56,7 +56,7 @@ impl Table for ManagerStop<'_> {
             self.stop.migrate(run, |_, limit| self.pending.release_and_wait(limit)),
             self.stop.follow(run),
             steps::resume(run),
-            primary_stop::unmigrate(run, async { None }),
+            self.stop.unmigrate(run, async { None }),
             self.stop.verify_commits(run),
         ]
     }

@@ -29,6 +29,8 @@ pub struct OperationOptions {
     pub attempt_backoff: Duration,
     /// Terminate the transactions that block the pause once it has lasted this long. None: never.
     pub terminate_after: Option<Duration>,
+    /// Refuse a move if clients would probably wait longer. None: never.
+    pub max_wait: Option<Duration>,
     pub drain_timeout: Duration,
     /// How long one try to pause may hold clients. `None` if the operator has set no budget.
     pub drain_budget: Option<Duration>,
@@ -37,6 +39,7 @@ pub struct OperationOptions {
     pub lock_timeout: Duration,
     pub lock_lease: Duration,
     pub prepare_timeout: Duration,
+    pub warm_timeout: Duration,
     pub pause_timeout: Duration,
     pub pause_expiry: Duration,
     pub synchronous_wait: Duration,
@@ -64,6 +67,7 @@ impl OperationOptions {
             attempts: 1,
             attempt_backoff: section.attempt_backoff.get(),
             terminate_after: None,
+            max_wait: None,
             drain_timeout: section.drain_timeout.get(),
             drain_budget: Some(section.drain_budget.get()).filter(|it| !it.is_zero()),
             disconnect_sessions: section.disconnect_sessions.clone(),
@@ -71,6 +75,7 @@ impl OperationOptions {
             lock_timeout: section.lock_timeout.get(),
             lock_lease: section.lock_lease.get(),
             prepare_timeout: section.prepare_timeout.get(),
+            warm_timeout: section.warm_timeout.get(),
             pause_timeout: section.pause_timeout.get(),
             pause_expiry: section.pause_expiry.get(),
             synchronous_wait: section.synchronous_wait.get(),

@@ -17,6 +17,7 @@ pub mod secrets;
 mod show;
 pub mod shown;
 mod shutdown;
+pub mod tally;
 pub mod version;
 
 use std::{
@@ -40,6 +41,9 @@ use crate::{
 
 /// The setting with the file that PgBouncer was started with.
 pub const FILE: &str = "conffile";
+
+/// The setting with the time after which PgBouncer gives up a login to Postgres.
+const CONNECT_TIMEOUT: &str = "server_connect_timeout";
 
 /// The admin console of a PgBouncer process, and the user to log in with.
 #[derive(Debug, Clone)]
@@ -166,6 +170,12 @@ impl Session {
     /// the caller must check the result.
     pub async fn reload(&self) -> Result<(), ConsoleError> {
         self.run("RELOAD").await.map(drop)
+    }
+
+    /// Changes `server_connect_timeout`, until the next RELOAD. Logins that have begun get the new limit too.
+    pub async fn limit_logins(&self, limit: Duration) -> Result<(), ConsoleError> {
+        let text = format!("SET {CONNECT_TIMEOUT} = '{}'", limit.as_secs_f64());
+        self.send("SET", &text, self.limit).await.map(drop)
     }
 
     /// Whether queries flow. A database that is paused by name does not count.

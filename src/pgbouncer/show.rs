@@ -7,7 +7,7 @@ use pgcm_system::span::millis;
 use tokio_postgres::SimpleQueryRow;
 
 use crate::pgbouncer::{
-    ConsoleError, FILE, Session,
+    CONNECT_TIMEOUT, ConsoleError, FILE, Session,
     columns::{Columns, address},
     shown::{Blocker, BusyClient, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
 };
@@ -88,6 +88,8 @@ impl Session {
                 logins: row.number("sv_login").unwrap_or(0),
                 active_clients: row.number("cl_active").unwrap_or(0),
                 waiting_clients: row.number("cl_waiting").unwrap_or(0),
+                longest_wait: Duration::from_secs(sum(&["maxwait"]))
+                    + Duration::from_micros(sum(&["maxwait_us"])),
             })
         });
         let mut pools = pools.collect::<Result<Vec<_>, ConsoleError>>()?;
@@ -320,7 +322,17 @@ impl Session {
 
     /// After this time a client that waits gets an error. `None`: never.
     pub async fn wait_limit(&self) -> Result<Option<Duration>, ConsoleError> {
-        let limits = self.settings(&CLIENT_LIMITS).await?.into_iter();
+        self.shortest(&CLIENT_LIMITS).await
+    }
+
+    /// After this time a login to Postgres counts as failed. `None`: never.
+    pub async fn login_limit(&self) -> Result<Option<Duration>, ConsoleError> {
+        self.shortest(&[CONNECT_TIMEOUT]).await
+    }
+
+    /// The shortest of the timeouts with these `keys` that is not switched off.
+    async fn shortest(&self, keys: &[&str]) -> Result<Option<Duration>, ConsoleError> {
+        let limits = self.settings(keys).await?.into_iter();
         let limits =
             limits.filter_map(|(_, it)| Duration::try_from_secs_f64(it.parse().ok()?).ok());
         Ok(limits.filter(|it| !it.is_zero()).min())

@@ -91,7 +91,7 @@ pub fn forgotten<'a>(
 }
 
 /// A row of `SHOW POOLS`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pool {
     pub database: String,
     pub user: String,
@@ -107,6 +107,8 @@ pub struct Pool {
     pub active_clients: u64,
     /// Clients that wait for a server connection.
     pub waiting_clients: u64,
+    /// For how long the first of them has waited.
+    pub longest_wait: Duration,
 }
 
 impl Pool {

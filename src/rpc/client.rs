@@ -10,15 +10,17 @@ use pgcm_system::{
     span::millis,
 };
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
 use tokio_rustls::rustls::{self, CertificateError as Verdict};
 use tonic::{
     Code, Response, Status,
     transport::{Channel, Endpoint},
 };
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use crate::{
     model::{
-        Ahead, Exchange, Primary,
+        Ahead, Exchange,
         rollout::{Answer, Order},
     },
     rpc::{
@@ -176,13 +178,16 @@ impl Peer {
         self.within("disconnect idle sessions", limit, self.client().disconnect(request)).await
     }
 
-    /// Returns once the agent's PgBouncers use the address of the request, or its timeout is over.
+    /// Returns once the agent's PgBouncers use the address of the request, and whether it has also resumed their clients.
     pub async fn follow(
         &self,
         request: pb::FollowRequest,
         limit: Duration,
-    ) -> Result<(), PeerError> {
-        self.within("follow the new primary", limit, self.client().follow(request)).await.map(drop)
+    ) -> Result<bool, PeerError> {
+        Ok(self
+            .within("follow the new primary", limit, self.client().follow(request))
+            .await?
+            .resumed)
     }
 
     /// The server connections that the agent's PgBouncers are using.
@@ -209,85 +214,25 @@ impl Peer {
         Ok(all(answer.terminated))
     }
 
-    /// Makes the next shutdown or promotion short. Returns the sessions that were ended for this, also after an error.
-    pub async fn prepare(
-        &self,
-        request: pb::PrepareRequest,
-        limit: Duration,
-    ) -> (Vec<Terminated>, Result<(), PeerError>) {
-        let what = "prepare its Postgres for the move";
-        let answer = match self.within(what, limit, self.client().prepare(request)).await {
-            Ok(answer) => answer,
-            Err(error) => return (Vec::new(), Err(error)),
-        };
-        let failure = Some(answer.failure).filter(|it| !it.is_empty());
-        (all(answer.terminated), failure.map_or(Ok(()), |it| Err(self.refused(what, it))))
-    }
-
-    /// Moves the primary. Returns the new primary.
-    pub async fn migrate(
-        &self,
-        request: pb::MigrateRequest,
-        limit: Duration,
-    ) -> Result<(Primary, Vec<Terminated>), PeerError> {
-        let what = "move the primary";
-        let mut answer = self.within(what, limit, self.client().migrate(request)).await?;
-        let ended = answer.terminated.drain(..).map(Terminated::from).collect();
-        Ok((self.primary(what, answer)?, ended))
-    }
-
-    /// Restarts the agent's Postgres within `timeout`, if its role `is_primary`. Returns the primary.
-    pub async fn restart(
-        &self,
-        attempt: pb::Attempt,
-        is_primary: bool,
-        timeout: Duration,
-        limit: Duration,
-    ) -> Result<Primary, PeerError> {
-        let what = "restart its Postgres";
-        let request =
-            pb::RestartRequest { attempt: Some(attempt), timeout_ms: millis(timeout), is_primary };
-        self.primary(what, self.within(what, limit, self.client().restart(request)).await?)
-    }
-
-    /// Waits until commits on the agent's node end, and with `copied` until each is also on a standby. Returns whether
-    /// that was not so at first.
-    pub async fn commits(
-        &self,
-        attempt: pb::Attempt,
-        copied: bool,
-        limit: Duration,
-    ) -> Result<bool, PeerError> {
-        let request =
-            pb::CommitsRequest { attempt: Some(attempt), timeout_ms: millis(limit), copied };
-        Ok(self
-            .within("find a synchronous standby", limit, self.client().commits(request))
-            .await?
-            .waited)
-    }
-
-    /// Waits until there is a primary, on any node. Returns it.
-    pub async fn settle(
+    /// What the clients of the last pause went through, as soon as they are served or the `timeout` is over.
+    pub async fn served(
         &self,
         attempt: pb::Attempt,
         timeout: Duration,
         limit: Duration,
-    ) -> Result<Primary, PeerError> {
-        let what = "report the primary";
-        let request = pb::SettleRequest { attempt: Some(attempt), timeout_ms: millis(timeout) };
-        let answer = self.within(what, limit, self.client().settle(request)).await?;
-        self.primary(what, answer)
+    ) -> Result<pb::ServedResponse, PeerError> {
+        let request = pb::ServedRequest { attempt: Some(attempt), timeout_ms: millis(timeout) };
+        self.within("report the wait of its clients", limit, self.client().served(request)).await
     }
 
-    /// Removes the move constraint. Returns whether it existed.
-    pub async fn unmigrate(
-        &self,
-        attempt: pb::Attempt,
-        limit: Duration,
-    ) -> Result<bool, PeerError> {
-        let request = pb::UnmigrateRequest { attempt: Some(attempt) };
-        let what = "withdraw the request to move the primary";
-        Ok(self.within(what, limit, self.client().unmigrate(request)).await?.removed)
+    /// The time of a call that costs the agent nothing. Call it when the connection is open. `None` without an answer.
+    pub async fn round_trip(&self, limit: Duration) -> Option<Duration> {
+        let (mut client, begun) = (HealthClient::new(self.channel.clone()), Instant::now());
+        tokio::time::timeout(limit, client.check(HealthCheckRequest::default()))
+            .await
+            .ok()?
+            .ok()?;
+        Some(begun.elapsed())
     }
 
     /// Has root on the agent's node do a task of a major upgrade.
@@ -299,7 +244,7 @@ impl Peer {
         from_json(&answer).map_err(|error| self.refused(what, error))
     }
 
-    async fn within<T: Serialize + DeserializeOwned>(
+    pub(super) async fn within<T: Serialize + DeserializeOwned>(
         &self,
         what: &'static str,
         limit: Duration,
@@ -343,19 +288,8 @@ impl Peer {
         }
     }
 
-    fn refused(&self, what: &'static str, message: impl ToString) -> PeerError {
+    pub(super) fn refused(&self, what: &'static str, message: impl ToString) -> PeerError {
         PeerError::Refused { agent: self.name.clone(), what, message: message.to_string() }
-    }
-
-    fn primary(
-        &self,
-        what: &'static str,
-        answer: pb::MigrateResponse,
-    ) -> Result<Primary, PeerError> {
-        let invalid =
-            |_| self.refused(what, format!("it answered with `{}` as the address", answer.address));
-        let address = answer.address.parse().map_err(invalid)?;
-        Ok(Primary { name: answer.primary, address, timeline: answer.timeline })
     }
 }
 

@@ -2,14 +2,18 @@
 
 use pgcm_postgres::{
     lsn::Lsn,
-    observer::{Session, Slot, pending::Pending},
+    observer::{
+        Session, Slot,
+        hot_pages::{HotDatabase, HotFile},
+        pending::Pending,
+    },
     standby::Standby,
     terminated::{Backend, Terminated},
 };
 
 use crate::{
     model::{
-        Check, Component, Connections, Finding, Inventory, Login, ReportedFailure, Severity,
+        Check, Component, Connections, Costs, Finding, Inventory, Login, ReportedFailure, Severity,
         Verdict,
     },
     rpc::pb::{self, component::Verdict as Told},
@@ -41,6 +45,12 @@ macro_rules! alike {
 
 alike!(Pending, Pending: started_unix_ms, settings, lowered, raised, errors);
 alike!(Login, Login: user, database);
+alike!(Costs, Costs: pools, dirty_bytes_per_second, buffer_bytes, idle_ms, idle_reason);
+alike!(HotFile, HotFile: tablespace, node, fork, ranges);
+alike!(HotDatabase, HotDatabase: oid; files {
+    sent: all(files),
+    received: all(files),
+});
 alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
 alike!(Session, Session: pid, user, database, application, state, client, age_ms, transaction_ms, is_backup, is_barred);
 alike!(Terminated, Terminated: pid, user, database, application, state, age_ms, client);
@@ -68,6 +78,7 @@ impl From<Inventory> for pb::CheckResponse {
             sessions: all(its.sessions),
             connections: its.connections.map(Into::into),
             connection_limit: its.connection_limit,
+            costs: Some(its.costs.into()),
         }
     }
 }
@@ -90,6 +101,7 @@ impl From<pb::CheckResponse> for Inventory {
             client_settings: its.client_settings,
             connections: its.connections.map(Into::into),
             connection_limit: its.connection_limit,
+            costs: its.costs.unwrap_or_default().into(),
             gaps: Vec::new(),
         }
     }

@@ -5,6 +5,7 @@ pub mod answer;
 pub mod authority;
 pub mod client;
 pub mod convert;
+mod moves;
 
 pub use crate::rpc::client::{Peer, PeerError, PeerOptions, host_of};
 

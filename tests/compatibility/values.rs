@@ -1,5 +1,7 @@
 //! Values of today's types in which nothing is left out, and values in which everything is.
 
+use std::time::Duration;
+
 use pgcm::{
     exit::Exit,
     model::{
@@ -9,6 +11,7 @@ use pgcm::{
         cluster::Primary,
         failed_action::ShownFailure,
         finding::ReportedFinding,
+        prediction::Prediction,
     },
     operation::{
         driver::pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
@@ -64,6 +67,10 @@ pub(crate) fn empty_report() -> Report {
         old_primary: None,
         new_primary: None,
         clients_held_ms: None,
+        clients_waited_ms: None,
+        client_errors: None,
+        prediction: None,
+        warmed_pages: None,
         synchronous_after_ms: None,
         duration_ms: 1,
         steps: Vec::new(),
@@ -94,6 +101,10 @@ pub(crate) fn report() -> Report {
         old_primary: Some(primary(1)),
         new_primary: Some(primary(2)),
         clients_held_ms: Some(1),
+        clients_waited_ms: Some(2),
+        client_errors: Some(1),
+        prediction: Some(Prediction::new(&[], Duration::ZERO, &[])),
+        warmed_pages: Some(1),
         synchronous_after_ms: Some(1),
         steps: vec![StepReport { step, state: StepState::Done, duration_ms: 1, undo_ms: Some(1) }],
         stopped: Some(Stopped { step, cause: Cause::Failed, reason: text(), kind }),
@@ -133,6 +144,7 @@ fn plan() -> Plan {
         prepare_timeout_ms: 1,
         verify_timeout_ms: 1,
         expected: Some(Expected { failovers: 1, clients_held: spread(), steps }),
+        prediction: Some(Prediction::new(&[], Duration::ZERO, &[])),
     }
 }
 

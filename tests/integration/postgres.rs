@@ -132,19 +132,18 @@ async fn nothing_burdens_an_idle_primary_and_a_checkpoint_ends() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_begins_a_new_segment_unless_the_current_one_is_almost_empty() {
+async fn a_new_segment_is_begun_unless_the_current_one_is_almost_empty() {
     let server = start_postgres().await;
     let client = connect(server.port, "postgres").await.expect("connected");
     let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
-    let size = value(&client, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").await;
-    for (part, is_new) in [(3, true), (8, false)] {
+    for (bytes, is_new) in [(200_000, true), (1_000, false)] {
         let write = format!(
-            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {size} / {part}))"
+            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))"
         );
         client.batch_execute(&write).await.expect("written");
         let before = value(&client, segment).await;
-        postgres(&server).checkpoint(hang_limit()).await.expect("done");
-        assert_eq!(value(&client, segment).await != before, is_new, "1/{part} of a segment");
+        assert_eq!(postgres(&server).begin_segment().await.expect("done"), is_new);
+        assert_eq!(value(&client, segment).await != before, is_new, "{bytes} bytes");
     }
 }
 
@@ -164,6 +163,7 @@ async fn a_checkpoint_removes_no_segment_that_a_standby_without_a_slot_still_nee
         client.batch_execute(write).await.expect("written");
         let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
         let before = value(&client, segment).await;
+        postgres(&server).begin_segment().await.expect("done");
         postgres(&server).checkpoint(hang_limit()).await.expect("done");
         kill(sender, Signal::SIGCONT).unwrap();
         assert_eq!(value(&client, segment).await != before, is_new, "{kept}");

@@ -39,6 +39,16 @@ async fn the_primary_and_its_standbys_are_published() {
 }
 
 #[tokio::test]
+async fn a_promotion_is_reported_only_for_a_newer_timeline_and_after_etcd_has_it() {
+    let stage = published_stage().await;
+    let mut promoted = std::pin::pin!(stage.promotion.after(3));
+    assert!(tokio::time::timeout(POLL * 5, &mut promoted).await.is_err());
+    stage.scene.set(|world| world.facts.timeline = 4);
+    let primary = ends("the promotion is reported", promoted).await.expect("the loop runs");
+    assert_eq!((primary.timeline, &primary), (4, &stage.view().await.primary));
+}
+
+#[tokio::test]
 async fn a_primary_with_a_new_address_is_published_there() {
     let stage = published_stage().await;
     stage.address.send_replace([172, 17, 0, 9].into());

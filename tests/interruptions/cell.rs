@@ -53,6 +53,7 @@ pub(crate) async fn run(cell: Cell, limits: Limits, stage: &mut Stage) -> Result
         // At some points the promotion is not held.
         stage.director.fail_promotion();
     }
+    stage.net.pretend_older(cell.point.has_older_agents());
     let mut snare = arm(cell.point.first(), cell.point.step, stage, primary);
     let target = Who::Target.agent(primary);
     let prepared = stage.net.answers(&target, "prepare");

@@ -121,6 +121,11 @@ impl Point {
         matches!(self.step, "pause" | "migrate" | "follow")
     }
 
+    /// Whether a failover only waits at this point if its agents lack the calls that save round trips.
+    pub(crate) fn has_older_agents(self) -> bool {
+        matches!(self.place, Place::Call(_, "resume", _) | Place::Call(_, "migrate", After))
+    }
+
     /// Whether the coordinator holds the lock.
     pub(crate) fn is_locked(self) -> bool {
         self.name != "check" && self.name != "verify"
@@ -202,7 +207,7 @@ impl Way {
         match self {
             // The held call would pause clients, move the primary, or end one of these.
             Self::Overtaken => {
-                matches!(point.place, Place::Call(_, call, Before) if !["check", "prepare", "follow"].contains(&call))
+                matches!(point.place, Place::Call(_, call, Before) if !["check", "prepare"].contains(&call))
             }
             Self::Outlast => point.place == Place::Moving,
             Self::RefuseMove => point.name == "migrate",

@@ -17,7 +17,7 @@ const AFTERWARDS: Duration = Duration::from_millis(600);
 /// `call` holds the call of the dead failover, which was at `point`.
 pub(crate) async fn run(point: Point, stage: &Stage, call: &Snare) -> Result<(), String> {
     match point.place {
-        Place::Call(_, "resume" | "unmigrate", _) => ends_nothing(stage, call).await,
+        Place::Call(_, "follow" | "resume" | "unmigrate", _) => ends_nothing(stage, call).await,
         _ => begins_nothing(stage, call).await,
     }
 }

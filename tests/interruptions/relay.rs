@@ -45,6 +45,7 @@ struct State {
     calls: Vec<String>,
     /// The calls that their agents have answered, in the same form.
     answered: Vec<String>,
+    are_older: bool,
 }
 
 /// The connections between the coordinator and all agents of a stage.
@@ -74,6 +75,11 @@ impl Net {
             .serve_with_incoming(incoming::incoming(listener, certificates, discard()));
         tokio::spawn(server);
         address
+    }
+
+    /// Makes the agents look like those that resume only in a call of its own, and do not report their promotion.
+    pub(crate) fn pretend_older(&self, are_older: bool) {
+        self.state().are_older = are_older;
     }
 
     /// Holds the next `call` to `agent`.
@@ -197,6 +203,18 @@ macro_rules! relayed {
                 let send = |mut client: Client| async move { client.$call(request).await };
                 self.pass(stringify!($call), send).await
             })+
+
+            async fn follow(&self, mut request: Request<pb::FollowRequest>) -> Answer<pb::FollowResponse> {
+                request.get_mut().resumes &= !self.net.state().are_older;
+                self.pass("follow", |mut client| async move { client.follow(request).await }).await
+            }
+
+            async fn promoted(&self, request: Request<pb::PromotedRequest>) -> Answer<pb::MigrateResponse> {
+                if self.net.state().are_older {
+                    return Err(Status::unimplemented("promoted"));
+                }
+                self.pass("promoted", |mut client| async move { client.promoted(request).await }).await
+            }
         }
     };
 }
@@ -206,7 +224,6 @@ relayed! {
     check: CheckRequest -> CheckResponse,
     pause: PauseRequest -> PauseResponse,
     resume: ResumeRequest -> ResumeResponse,
-    follow: FollowRequest -> FollowResponse,
     activity: ActivityRequest -> ActivityResponse,
     hold: HoldRequest -> HoldResponse,
     disconnect: DisconnectRequest -> DisconnectResponse,
@@ -216,6 +233,9 @@ relayed! {
     prepare: PrepareRequest -> PrepareResponse,
     migrate: MigrateRequest -> MigrateResponse,
     settle: SettleRequest -> MigrateResponse,
+    served: ServedRequest -> ServedResponse,
+    hot_pages: HotPagesRequest -> HotPagesResponse,
+    warm: WarmRequest -> WarmResponse,
     commits: CommitsRequest -> CommitsResponse,
     unmigrate: UnmigrateRequest -> UnmigrateResponse,
 }

@@ -22,8 +22,8 @@ const IMPATIENCE: Duration = Duration::from_millis(100);
 const OUTLASTS: Duration = Duration::from_secs(1);
 /// How long a machine takes to restart what was killed on it.
 const RESTART: Duration = Duration::from_millis(300);
-/// What a coordinator may still ask without its lock: who is the primary, and to resume clients.
-const HARMLESS: [&str; 6] = ["health", "check", "blockers", "settle", "follow", "resume"];
+/// What a coordinator may still ask without its lock: who is the primary, to resume clients, and how they fared.
+const HARMLESS: [&str; 7] = ["health", "check", "blockers", "settle", "follow", "resume", "served"];
 
 /// Interrupts the failover that `snare` holds, and waits for its end. Returns its exit code and its report.
 pub(crate) async fn strike(
@@ -38,7 +38,7 @@ pub(crate) async fn strike(
             coordinator.signal(Signal::SIGKILL);
             // The last call of the dead coordinator must not arrive: it would hide what happens to clients
             // without it.
-            if let Place::Call(who, "resume", When::Before) = cell.point.place {
+            if let Place::Call(who, "follow" | "resume", When::Before) = cell.point.place {
                 stage.net.cut([who.agent(primary).as_str()]);
             }
         }

@@ -9,7 +9,7 @@ use std::{
 use pgcm::{
     agent::{
         gate::SharedGate,
-        supervise::publish::{Latest, Outcome, PublishOptions, Publisher},
+        supervise::publish::{Latest, Outcome, Promotion, PublishOptions, Publisher},
     },
     manager::{ClusterManager, Promotions, pacemaker::PacemakerManager},
     model::cluster::{CLUSTER, ClusterView, MASTER},
@@ -124,6 +124,7 @@ pub struct Stage {
     pub server: EtcdServer,
     pub etcd: Arc<Store>,
     pub latest: watch::Receiver<Arc<Latest>>,
+    pub promotion: Promotion,
     pub gate: SharedGate,
     pub socket: std::path::PathBuf,
     /// The address of this machine.
@@ -198,7 +199,7 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         gate.clone(),
         logger(std::fs::File::create(&warnings).unwrap(), Format::Json, slog::Level::Warning),
     );
-    let stop = CancellationToken::new();
+    let (stop, promotion) = (CancellationToken::new(), publisher.promotion());
     let switch = stop.clone().drop_guard();
     tokio::spawn(publisher.run(stop));
     Stage {
@@ -207,6 +208,7 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         server,
         etcd,
         latest,
+        promotion,
         gate,
         socket,
         address,

@@ -7,6 +7,7 @@
 
 pub mod conninfo;
 pub mod facts;
+mod fast_path;
 pub mod history;
 pub mod installation;
 pub mod local;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
-    observer::{LocalPostgres, Postgres},
+    observer::{LocalPostgres, Postgres, hot_pages::HotDatabase},
     standby::Standby,
     terminated::Terminated,
 };
@@ -13,7 +13,10 @@ use slog::warn;
 use tokio::time::Instant;
 
 use crate::{
-    agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
+    agent::mover::{
+        MoveError, Mover, POLL_INTERVAL, PREPARED_FOR,
+        complete::{COMPLETE_POLL_INTERVAL, COMPLETE_WITHIN, until_complete},
+    },
     manager::{
         MoveRequest,
         candidate::{self, NoSuccessor},
@@ -35,7 +38,7 @@ impl Mover<Postgres> {
     /// [`prepare_sync_standby`](crate::manager::ClusterManager::prepare_sync_standby).
     ///
     /// # Errors
-    /// As [`Self::synchronize`] and [`Self::catch_up`].
+    /// As [`Self::synchronize`], [`Self::catch_up`] and [`Self::checkpoints`].
     pub async fn prepare(
         &self,
         target: Option<&str>,
@@ -56,7 +59,11 @@ impl Mover<Postgres> {
         }
         let left = || limit.saturating_sub(begun.elapsed());
         let ended = Mutex::default();
-        let (took, seen) = tokio::join!(self.catch_up(left(), &ended), self.manager.observe());
+        let ready = async {
+            self.catch_up(left(), &ended).await?;
+            self.checkpoints(left()).await
+        };
+        let (took, seen) = tokio::join!(ready, self.manager.observe());
         if target.is_some()
             && took.is_ok()
             && let Ok(moves) = self.moves()
@@ -68,8 +75,58 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Waits until a standby has replayed almost all of its WAL, and ends the sessions that prevent that. Then runs
-    /// CHECKPOINT until that is short. Adds the sessions to `ended`, and returns how long the checkpoints took.
+    /// Repeats the part of [`Self::prepare`] that does not last, just before the pause. With a `target`, also leaves the
+    /// standbys little WAL to receive again.
+    pub async fn prepare_finally(
+        &self,
+        target: Option<&str>,
+        limit: Duration,
+    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
+        let (begun, ended) = (Instant::now(), Mutex::default());
+        let ready = async {
+            if self.postgres.in_recovery().await? {
+                return self.catch_up(limit, &ended).await.map(|()| Duration::ZERO);
+            }
+            let took = self.checkpoints(limit).await?;
+            if let Some(target) = target {
+                self.begin_segment(target, limit.saturating_sub(begun.elapsed())).await?;
+            }
+            Ok(took)
+        };
+        let took = ready.await;
+        (ended.into_inner(), took)
+    }
+
+    /// Begins a new WAL segment if that helps, and waits a moment until `target` has replayed everything before it.
+    async fn begin_segment(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
+        self.postgres.begin_segment().await?;
+        let facts = self.postgres.facts().await?;
+        let poller = Poller::new(limit.min(COMPLETE_WITHIN), COMPLETE_POLL_INTERVAL);
+        if let Some(standby) = facts.standbys.iter().find(|it| it.name == target) {
+            // The move itself judges a target that is behind.
+            let _ = until_complete(&*self.postgres, standby, facts.written, poller).await;
+        }
+        Ok(())
+    }
+
+    /// The pages that this node's Postgres uses most, as far as it lists them within `limit`.
+    ///
+    /// # Errors
+    /// If Postgres does not answer.
+    pub async fn hot_pages(&self, limit: Duration) -> Result<Vec<HotDatabase>, MoveError> {
+        Ok(self.postgres.hot_pages(limit).await?)
+    }
+
+    /// Reads the pages of these `databases` into the buffers, for at most `limit`. Returns how many.
+    ///
+    /// # Errors
+    /// If Postgres does not answer.
+    pub async fn warm(&self, databases: &[HotDatabase], limit: Duration) -> Result<u64, MoveError> {
+        Ok(self.postgres.warm(databases, limit).await?)
+    }
+
+    /// Waits until a standby has replayed almost all of its WAL. Ends the sessions that prevent that, and adds them to
+    /// `ended`.
     ///
     /// # Errors
     /// [`MoveError::Behind`] or [`MoveError::Postgres`] if this takes longer than `limit`.
@@ -77,8 +134,7 @@ impl Mover<Postgres> {
         &self,
         limit: Duration,
         ended: &Mutex<Vec<Terminated>>,
-    ) -> Result<Duration, MoveError> {
-        let begun = Instant::now();
+    ) -> Result<(), MoveError> {
         let on_end = |one: &Terminated| {
             ended.lock().push(one.clone());
             warn!(self.log, "ended a session that kept this standby from replaying WAL";
@@ -90,7 +146,15 @@ impl Mover<Postgres> {
         if missing_bytes > 0 {
             return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
         }
-        let (mut last, mut together) = (Duration::MAX, Duration::ZERO);
+        Ok(())
+    }
+
+    /// Runs CHECKPOINT until that is short. Returns how long all of them took.
+    ///
+    /// # Errors
+    /// [`MoveError::Postgres`] if the first one takes longer than `limit`.
+    async fn checkpoints(&self, limit: Duration) -> Result<Duration, MoveError> {
+        let (begun, mut last, mut together) = (Instant::now(), Duration::MAX, Duration::ZERO);
         loop {
             let left = limit.saturating_sub(begun.elapsed());
             let took = self.postgres.checkpoint(left).await?;

@@ -7,8 +7,10 @@ pub mod book;
 pub mod expiry;
 mod named;
 pub mod recover;
+mod rush;
 
 use std::{
+    collections::BTreeMap,
     path::PathBuf,
     sync::{
         Arc,
@@ -86,6 +88,8 @@ pub struct PauseStatus {
     pub in_outage: bool,
     /// How often databases began to be held because the primary was gone.
     pub outages: u64,
+    /// By the socket of its console: the `server_connect_timeout` that a PgBouncer has while its pools open again.
+    pub login_limits: BTreeMap<PathBuf, Duration>,
     /// Pauses that were confirmed.
     pub pauses: u64,
     /// Pauses that failed. Traffic was resumed.
@@ -149,11 +153,13 @@ struct Inner {
     /// Counts resume requests. A pause that is not complete gives up when this changes.
     resumes: watch::Sender<u64>,
     status: watch::Sender<PauseStatus>,
+    served: watch::Sender<rush::Served>,
+    replaced: Mutex<rush::Replaced>,
     log: Logger,
 }
 
 impl Pauser {
-    /// Starts the task that ends expired pauses, so call this inside a runtime.
+    /// Starts the tasks that end expired pauses and follow their clients, so call this inside a runtime.
     pub fn new(options: PauserOptions, gate: SharedGate, log: Logger) -> Self {
         let inner = Arc::new(Inner {
             options,
@@ -164,9 +170,12 @@ impl Pauser {
             closing: AtomicBool::new(false),
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),
+            served: watch::Sender::default(),
+            replaced: Mutex::default(),
             log,
         });
         tokio::spawn(expiry::run(Arc::clone(&inner)));
+        tokio::spawn(rush::run(Arc::clone(&inner)));
         Self(inner)
     }
 

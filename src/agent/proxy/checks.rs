@@ -134,6 +134,8 @@ impl Checks for ProxyChecks {
             let limit = async { console.connect().await?.connection_limit(follows).await };
             // The findings say why a console does not answer.
             all.connection_limit += limit.await.unwrap_or(0);
+            let pools = async { console.connect().await?.pools().await }.await.unwrap_or_default();
+            all.costs.pools += pools.iter().filter(|it| it.has_clients()).count() as u64;
         }
         match secrets {
             Some(Ok(secrets)) => all.secrets = secrets,

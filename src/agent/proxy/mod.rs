@@ -49,6 +49,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     agent::{
         gate::SharedGate,
+        pause::PauseStatus,
         proxy::{
             applied::Followed,
             context::Context,
@@ -91,6 +92,8 @@ pub struct Proxy {
     /// The template texts and the possible clusters of the last render check, and its time.
     checked_templates: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
+    /// When the files last got another primary.
+    moved_at: Option<Instant>,
     /// For each template, the task that installs its file, if that has its own owner, mode or commands.
     installations: Vec<Option<Installation>>,
     processes: Vec<Process>,
@@ -116,6 +119,7 @@ impl Proxy {
             login_check: LoginCheck::default(),
             checked_templates: None,
             judgement: Judgement::default(),
+            moved_at: None,
             installations: Vec::new(),
             processes: options.consoles.iter().cloned().map(Process::new).collect(),
             options,
@@ -139,6 +143,12 @@ impl Proxy {
     /// Tells the loop where databases led before pgcm came, so that it recognizes an edit that restores that.
     pub fn knowing(mut self, former_places: &[String]) -> Self {
         self.renderer.know(former_places);
+        self
+    }
+
+    /// Tells the loop about the `pause` of its PgBouncers, so that a RELOAD keeps what that has set.
+    pub fn beside(mut self, pause: watch::Receiver<PauseStatus>) -> Self {
+        self.processes.iter_mut().for_each(|it| it.pause = pause.clone());
         self
     }
 
@@ -319,6 +329,9 @@ impl Proxy {
             Some(_) => Change::Primary,
             None => Change::First,
         };
+        if change == Change::Primary {
+            self.moved_at = Some(Instant::now());
+        }
         if !changed.is_empty() {
             self.now.writes += 1;
             self.now.proven &= change == Change::Nothing;

@@ -7,10 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
+use tokio::sync::watch;
 
 use crate::{
-    agent::proxy::render_check::Databases,
+    agent::{pause::PauseStatus, proxy::render_check::Databases},
     pgbouncer::{
         Console, ConsoleError, Session,
         files::Refusal,
@@ -67,6 +68,8 @@ pub struct Process {
     /// The databases that this PgBouncer had to show at the last check. `former` has their earlier places.
     last: Option<Databases>,
     former: HashSet<Place>,
+    /// Says which `server_connect_timeout` must outlast a RELOAD.
+    pub pause: watch::Receiver<PauseStatus>,
 }
 
 /// A problem of a PgBouncer that follows its files; `None` if there is none.
@@ -85,6 +88,7 @@ impl Process {
             reloads: 0,
             last: None,
             former: HashSet::new(),
+            pause: watch::channel(PauseStatus::default()).1,
         }
     }
 
@@ -218,7 +222,9 @@ impl Process {
     /// Sends RELOAD, and keeps the next one from following too soon.
     async fn reload(&mut self, session: &Session) -> Result<(), ConsoleError> {
         self.not_before = Some(Instant::now() + AGAIN);
-        let answer = session.reload().await;
+        let limit = self.pause.borrow().login_limits.get(self.console.socket()).copied();
+        // Both are sent at once, so that PgBouncer has no time to end a login in between.
+        let (answer, _) = tokio::join!(biased; session.reload(), OptionFuture::from(limit.map(|it| session.limit_logins(it))));
         self.note_reload(answer)
     }
 

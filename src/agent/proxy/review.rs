@@ -20,10 +20,15 @@ use crate::{
 
 /// Files that a template includes may change at any time, so templates are tested again after this long.
 const CHECK_AGAIN: Duration = Duration::from_secs(5);
+/// A test starts several processes. For this long after a move, the first clients get the processors.
+const CLIENTS_FIRST: Duration = Duration::from_millis(500);
 
 impl Proxy {
     /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
     pub(super) fn check_templates(&mut self, wanted: &Desired) {
+        if self.moved_at.is_some_and(|at| at.elapsed() < CLIENTS_FIRST) {
+            return;
+        }
         let templates = &self.options.templates;
         let texts: Vec<_> = templates.iter().map(|template| template.read().ok()).collect();
         let possible = Context::possible(wanted.address, wanted.view.as_ref());

@@ -26,6 +26,7 @@ use crate::{
     agent::{
         authority::Authority, checks::Checks, duplicate_name::DuplicateName, gate::SharedGate,
         mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::SharedAnswers,
+        supervise::publish::Promotion,
     },
     checks::certificate,
     model::{AgentKind, ClusterView, Finding, Health},
@@ -59,6 +60,7 @@ pub struct Parts {
     pub pauser: Option<Arc<Pauser>>,
     pub follower: Option<Arc<Follower>>,
     pub mover: Option<Arc<Mover>>,
+    pub promotion: Option<Promotion>,
     pub authority: Option<Arc<Authority>>,
     pub tasks: Option<tasks::Tasks>,
     pub checks: Arc<dyn Checks>,

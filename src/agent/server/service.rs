@@ -173,13 +173,24 @@ impl pb::agent_server::Agent for Api {
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         self.parts.gate.lock().admit_resume(claim.token)?;
         let follower = part(&self.parts.follower, "PgBouncer that follows the primary")?;
-        self.carry_out("follow", (claim, place), limit + GRACE, |_| async move {
+        let pauser = self.parts.pauser.clone().filter(|_| body.resumes);
+        self.carry_out("follow", (claim, place), limit + LIMIT, |claim| async move {
             let followed = follower.follow_in(&body.cluster, address, limit).await;
-            followed
-                .map(|()| pb::FollowResponse {})
-                .map_err(|error| answer::failed_after(&error, &[]))
+            followed.map_err(|error| answer::failed_after(&error, &[]))?;
+            // The caller gets an error of the resume from its own call.
+            let resumed = OptionFuture::from(pauser.as_ref().map(|it| it.resume(&claim))).await;
+            Ok(pb::FollowResponse { resumed: resumed.is_some_and(|it| it.is_ok()) })
         })
         .await
+    }
+
+    async fn served(&self, request: Request<pb::ServedRequest>) -> Answer<pb::ServedResponse> {
+        let (body, claim, _place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let served =
+            part(&self.parts.pauser, "PgBouncer to ask")?.served(&claim.attempt, limit).await;
+        let unknown = || Status::not_found("this agent has not seen the clients of that attempt");
+        Ok(Response::new(served.ok_or_else(unknown)?))
     }
 
     async fn activity(&self, _: Request<pb::ActivityRequest>) -> Answer<pb::ActivityResponse> {
@@ -258,13 +269,45 @@ impl pb::agent_server::Agent for Api {
         self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "Postgres to prepare")?;
         self.carry_out("prepare", (claim, place), limit + GRACE, |_| async move {
-            let (ended, result) = mover.prepare(target.as_deref(), body.hastens, limit).await;
+            let (ended, result) = match body.is_final {
+                true => mover.prepare_finally(target.as_deref(), limit).await,
+                false => mover.prepare(target.as_deref(), body.hastens, limit).await,
+            };
             let terminated = all(ended);
             let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
             let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();
-            Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure })
+            Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure, knows_final: true })
         })
         .await
+    }
+
+    async fn hot_pages(
+        &self,
+        request: Request<pb::HotPagesRequest>,
+    ) -> Answer<pb::HotPagesResponse> {
+        let (body, claim, _place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        self.parts.gate.lock().admit(claim.token)?;
+        let databases = part(&self.parts.mover, "Postgres to ask")?.hot_pages(limit).await?;
+        Ok(Response::new(pb::HotPagesResponse { databases: all(databases) }))
+    }
+
+    async fn warm(&self, request: Request<pb::WarmRequest>) -> Answer<pb::WarmResponse> {
+        let (body, claim, _place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        self.parts.gate.lock().admit(claim.token)?;
+        let mover = part(&self.parts.mover, "Postgres to warm")?;
+        Ok(Response::new(pb::WarmResponse {
+            pages: mover.warm(&all(body.databases), limit).await?,
+        }))
+    }
+
+    async fn promoted(&self, request: Request<pb::PromotedRequest>) -> Answer<pb::MigrateResponse> {
+        let (body, _, _place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let promotion = part(&self.parts.promotion, "Postgres that could be promoted")?;
+        let published = async { promotion.after(body.timeline).await.ok_or_else(answer::crashed) };
+        Ok(Response::new(moved(answer::within(limit, published).await?)))
     }
 
     async fn migrate(&self, request: Request<pb::MigrateRequest>) -> Answer<pb::MigrateResponse> {
@@ -300,7 +343,7 @@ impl pb::agent_server::Agent for Api {
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let mover = part(&self.parts.mover, "Postgres to ask")?;
         self.carry_out("commits", (claim, place), limit + GRACE, |_| async move {
-            Ok(pb::CommitsResponse { waited: mover.until_commits(body.copied, limit).await? })
+            Ok(mover.until_commits(&body, limit).await?)
         })
         .await
     }

@@ -58,6 +58,7 @@ async fn start_server() -> Server {
         pauser: None,
         follower: None,
         mover: None,
+        promotion: None,
         authority: None,
         tasks: None,
         checks: Arc::new(NothingFound),

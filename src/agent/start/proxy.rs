@@ -45,7 +45,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     // `config::check` does not accept a configuration without templates.
     let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
     let mut proxy =
-        render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone());
+        render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone())
+            .beside(daemon.pauser.status());
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
     daemon.spawn_until_stop("finder", finder(config)?.run(link));
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
@@ -95,6 +96,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pauser: has_pgbouncer.then(|| Arc::clone(&pauser)),
         follower: has_pgbouncer.then_some(follower),
         mover: None,
+        promotion: None,
         authority: None,
         tasks: None,
         checks: Arc::new(checks),

@@ -69,7 +69,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
     let (own, shared) = (Arc::clone(&postgres), Arc::clone(&store));
     let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, shared, log.clone()));
-    let (stop, primary) = (daemon.stop.clone(), publisher.primary());
+    let (stop, primary, promotion) =
+        (daemon.stop.clone(), publisher.primary(), publisher.promotion());
     let interceptor = interceptor(config, &daemon, &mover, &latest);
     let around = TaskContext { store: Arc::clone(&store), primary, interceptor, stop, log };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
@@ -108,6 +109,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
         follower: None,
         mover: Some(mover),
+        promotion: Some(promotion),
         authority,
         tasks: Some(Tasks { config_file: config.source.path.clone() }),
         checks: Arc::new(checks),

@@ -7,6 +7,7 @@ mod health;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use pgcm_postgres::{
     facts::LocalFacts,
     observer::{LocalPostgres, Postgres, PostgresError},
@@ -14,6 +15,7 @@ use pgcm_postgres::{
 use pgcm_system::{
     disk::{self, DiskError},
     error::chain,
+    span::millis,
 };
 use tokio::sync::watch;
 
@@ -25,7 +27,7 @@ use crate::{
     },
     config::EventCommand,
     manager::{ClusterManager, candidate},
-    model::{Check, ClusterView, Finding, Health, Inventory, Observation},
+    model::{Check, ClusterView, Costs, Finding, Health, Inventory, Observation},
     pgbouncer::Console,
     store::{Store, StoreError},
 };
@@ -229,6 +231,28 @@ impl SuperviseChecks {
         Ok(findings)
     }
 
+    /// What this node adds to the wait of clients, if it is the primary. The result measures its writes from this call on.
+    async fn costs<'a>(
+        &'a self,
+        terms: &'a MoveParameters,
+        in_recovery: bool,
+    ) -> impl Future<Output = Costs> + 'a {
+        let before = if in_recovery { None } else { self.postgres.writes().await.ok() };
+        async move {
+            let Some(before) = before else { return Costs::default() };
+            let moves = self.manager.capabilities().move_primary.zip(terms.target.as_ref());
+            let idle = OptionFuture::from(moves.map(|(it, target)| it.idle_time(target))).await;
+            let (idle, idle_reason) = idle.flatten().unwrap_or_default();
+            Costs {
+                dirty_bytes_per_second: self.postgres.dirty_rate(&before).await.unwrap_or(0),
+                buffer_bytes: before.buffer_bytes.unsigned_abs(),
+                idle_ms: millis(idle),
+                idle_reason: idle_reason.to_owned(),
+                ..Costs::default()
+            }
+        }
+    }
+
     /// The refusal for a Postgres that does not answer.
     fn silent(&self, error: &PostgresError) -> Finding {
         let words = self.on_this_node(&chain(error).to_string());
@@ -312,6 +336,7 @@ impl Checks for SuperviseChecks {
             }
         };
         let takes_part = is_target || !facts.in_recovery;
+        let costs = self.costs(terms, facts.in_recovery).await;
         // One after the other, because each query at the same time needs a connection.
         let slots = self.postgres.slots().await;
         all.slots = slots.map_err(|error| all.gaps.push(self.silent(&error))).unwrap_or_default();
@@ -333,6 +358,7 @@ impl Checks for SuperviseChecks {
         let settings = self.postgres.client_settings().await;
         all.client_settings = settings.map_err(|it| gap("settings", it)).unwrap_or_default();
         all.gaps.extend(Finding::unasked(&self.node, "collations", &collations));
+        all.costs = costs.await;
         all.gaps.retain(|_| takes_part);
         all
     }

@@ -10,7 +10,7 @@ use crate::{
     exit::Exit,
     model::{
         Check, ExpectedStep, Primary, Quality, ReportedFinding, Severity, Spread, Stage,
-        change::Expected,
+        change::Expected, prediction::Prediction,
     },
     operation::{
         driver::pipeline::{Leftover, StepReport, StepState},
@@ -120,7 +120,9 @@ fn headline(report: &Report) -> (Tone, &'static str, String) {
 fn felt(report: &Report) -> String {
     let earlier = report.earlier.iter().filter_map(|it| it.clients_held_ms).map(span);
     let before = earlier.reduce(|all, one| format!("{all} and {one}"));
-    let last = held(report.clients_held_ms);
+    let waited = report.clients_waited_ms.filter(|it| Some(*it) > report.clients_held_ms);
+    let waited = waited.map(|ms| format!(", and served after {}", span(ms))).unwrap_or_default();
+    let last = held(report.clients_held_ms) + &waited;
     let held = match before {
         None => last,
         Some(before) if last.is_empty() => format!("; earlier attempts held clients for {before}"),
@@ -170,10 +172,25 @@ fn details(page: &mut Page, report: &Report) {
             report.held_first.join(", ")
         ));
     }
+    if let Some(pages) = report.warmed_pages {
+        page.detail(format_args!("the target had read {pages} of the primary's hot pages"));
+    }
     if let Some(after) = report.synchronous_after_ms.map(span) {
         page.detail(format_args!(
             "a standby could replace the new primary at most {after} after clients continued"
         ));
+    }
+}
+
+fn predicted(page: &mut Page, prediction: &Prediction) {
+    let basis = match prediction.earlier_moves {
+        0 => "a first estimate".to_owned(),
+        count => format!("corrected by earlier moves: {count}"),
+    };
+    let wait = span(prediction.wait_ms);
+    page.section(Tone::Strong, &format!("prediction: clients wait about {wait} ({basis})"));
+    for part in &prediction.parts {
+        page.indented(Tone::Plain, &format!("  {:>7}  ", span(part.ms)), &part.what, 11);
     }
 }
 
@@ -205,6 +222,7 @@ fn planned(page: &mut Page, plan: &Plan) {
             13,
         );
     }
+    plan.prediction.iter().for_each(|it| predicted(page, it));
     let Some(Expected { failovers, clients_held, steps }) = &plan.expected else {
         return page.detail("no failover is on record, so expected durations are unknown");
     };
@@ -213,6 +231,6 @@ fn planned(page: &mut Page, plan: &Plan) {
         [name.to_owned(), span(median_ms), span(worst_ms)]
     };
     let steps = steps.iter().map(|ExpectedStep { step: name, spread }| row(step(name), *spread));
-    let rows = [row("clients wait", *clients_held)].into_iter().chain(steps);
+    let rows = [row("clients are held", *clients_held)].into_iter().chain(steps);
     table(["", "MEDIAN", "WORST"], rows).iter().for_each(|line| page.detail(line));
 }

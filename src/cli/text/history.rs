@@ -39,7 +39,7 @@ fn row(change: &Change) -> [String; 7] {
         name(&change.new_primary),
         Some(outcome(&change.outcome).to_owned()),
         change.duration_ms.map(span),
-        change.clients_held_ms.map(span),
+        change.clients_waited_ms.or(change.clients_held_ms).map(span),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
@@ -81,7 +81,7 @@ fn notes(change: &Change) -> Vec<String> {
     if change.new_primary.is_some() && change.new_primary != change.old_primary {
         let losses = change.findings.iter().filter(|finding| {
             let check = Check::named(&finding.check);
-            check.is(Quality::Loss) || check == Check::SyncAfterMove
+            check.is(Quality::Loss) || matches!(check, Check::SyncAfterMove | Check::ClientErrors)
         });
         notes.extend(losses.map(|finding| format!("{}: {}", finding.check, finding.message)));
     }

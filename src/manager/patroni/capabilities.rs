@@ -88,6 +88,23 @@ impl MovePrimary for PatroniManager {
         dynamic.has_pre_promote().then(|| why.to_owned())
     }
 
+    async fn idle_time(&self, target: &str) -> Option<(Duration, &'static str)> {
+        let (cluster, dynamic) = self.seen().await.ok()?;
+        let lacks_hook =
+            self.socket.is_none() || self.own_files.missing(&self.api, &dynamic).is_some();
+        let lacks_standby =
+            dynamic.stays_synchronous() && !shortcut::is_possible(&cluster, &dynamic, target);
+        let (seconds, why) = match (lacks_hook, lacks_standby) {
+            (false, false) => return None,
+            (true, false) => (1, "Patroni's wait for the end of Postgres, without pgcm's hook"),
+            (false, true) => (2, "Patroni's wait before a standby follows the new primary"),
+            (true, true) => {
+                (3, "Patroni's waits for the end of Postgres, and before a standby follows")
+            }
+        };
+        Some((Duration::from_secs(seconds), why))
+    }
+
     async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
         Ok(self.open_request())
     }

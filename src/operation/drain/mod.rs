@@ -145,7 +145,11 @@ impl<'a> Drain<'a> {
             (true, None) => CALL_GRACE.min(self.options.wait() * (1 + self.planner.failures)),
             (false, _) => CALL_GRACE,
         };
+        let (on_nodes, databases) = (self.held.on_nodes(), self.planner.clients.databases.values());
+        let is_used = databases.flat_map(|it| &it.agents).any(|it| on_nodes.contains(&it.as_str()));
         PauseTry {
+            // A client that has come since can make this try fail.
+            is_unchained: is_repeatable && !is_used && self.planner.failures == 0,
             is_repeatable,
             timeout,
             least,

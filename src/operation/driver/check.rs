@@ -85,6 +85,11 @@ impl Run {
         Ok(observed)
     }
 
+    /// The agents that have answered the last checks. `None` if those have found no primary or no target.
+    pub fn agents(&self) -> Option<Vec<Arc<Agent>>> {
+        Some(self.observed.lock().checked()?.agents)
+    }
+
     /// Whether it is worth waiting for a PgBouncer. The target's own one forgets by itself that its Postgres was down,
     /// and each gets the key to a new secret from the next client.
     fn awaits_pgbouncer(&self, findings: &[ReportedFinding]) -> bool {

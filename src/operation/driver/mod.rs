@@ -33,6 +33,8 @@ use crate::{
 
 /// How often an operation may begin again because what its checks saw is no longer true.
 const RENEWALS: u32 = 3;
+/// How long an operation that has stopped waits to hear that its clients are served.
+const SERVED_SOON: Duration = Duration::from_millis(500);
 /// The longest wait between two attempts.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 
@@ -114,6 +116,11 @@ async fn attempt_once(context: &Context, table: &dyn Table) -> Report {
     let mut steps = table.steps(&run);
     steps.retain(|step| !run.options.dry_run || step.name == Stage::Checks.name());
     let mut outcome = pipeline::run(steps, &run, &*run.progress).await;
+    if let Ok(held) = run.held() {
+        let limit = if outcome.stopped.is_none() { run.options.pause_expiry } else { SERVED_SOON };
+        held.await_served(&run, limit).await;
+        run.add(held.errors());
+    }
     table.conclude(&run, &mut outcome);
     let mut report = Report::new(&run, began, outcome);
     run.record_end(&report).await;

@@ -11,12 +11,13 @@ use crate::{
     model::{
         Primary, Quality, RUNNING, ReportedFinding,
         change::{Expected, Kind},
+        prediction::Prediction,
     },
     operation::{
         driver::{
             observe::Observed,
             pipeline::{Cause, Leftover, Outcome, StepError, StepErrorKind, StepReport, Stopped},
-            run::Run,
+            run::{Facts, Run},
         },
         held_clients::HeldClients,
     },
@@ -54,6 +55,18 @@ pub struct Report {
     /// How long clients waited: from the first pause request until the last agent confirmed the resume, or until
     /// commits could end if that was later. If all tries were given up, the longest of them.
     pub clients_held_ms: Option<u64>,
+    /// The longest wait of a client until it was served. After the resume, its pool had to log in to Postgres.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients_waited_ms: Option<u64>,
+    /// How many clients were seen to leave a PgBouncer without an answer. There may have been more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_errors: Option<u64>,
+    /// The wait that the checks have predicted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prediction: Option<Prediction>,
+    /// How many of the primary's hot pages the target has read before the pause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warmed_pages: Option<u64>,
     /// For how long each earlier try to pause held clients, before it was given up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tries_ms: Vec<u64>,
@@ -151,6 +164,8 @@ pub struct Plan {
     pub verify_timeout_ms: u64,
     /// The durations to expect, from past failovers. None if there were none.
     pub expected: Option<Expected>,
+    /// For how long clients would wait. None if no standby would be promoted.
+    pub prediction: Option<Prediction>,
 }
 
 /// An agent that a dry run would pause.
@@ -161,7 +176,7 @@ pub struct PlannedPause {
 }
 
 impl Plan {
-    fn new(run: &Run, observed: &Observed, expected: Option<Expected>) -> Self {
+    fn new(run: &Run, observed: &Observed, facts: &Facts) -> Self {
         let (options, drain_options) = (&run.options, run.drain_options(&observed.agents, &[]));
         let pause = pausers(&observed.agents)
             .into_iter()
@@ -179,7 +194,8 @@ impl Plan {
             pacemaker_timeout_ms: millis(options.move_timeout),
             prepare_timeout_ms: millis(options.prepare_timeout),
             verify_timeout_ms: millis(options.verify_timeout),
-            expected,
+            expected: facts.expected.clone(),
+            prediction: facts.prediction.clone(),
         }
     }
 }
@@ -241,6 +257,10 @@ impl Report {
                 .zip(continued)
                 .map(|(began, ended)| millis(ended.saturating_duration_since(began)))
                 .or(tries_ms.iter().max().copied()),
+            clients_waited_ms: held.and_then(|it| it.longest_wait(facts.commits_at)).map(millis),
+            client_errors: held.map(HeldClients::unserved).filter(|it| *it > 0),
+            prediction: facts.prediction.clone().filter(|_| !options.dry_run),
+            warmed_pages: facts.warmed_pages,
             tries_ms,
             held_first: facts.held_first.clone(),
             synchronous_after_ms: facts
@@ -255,7 +275,7 @@ impl Report {
             findings,
             terminated: facts.terminated.clone(),
             earlier: Vec::new(),
-            plan: options.dry_run.then(|| Plan::new(run, &observed, facts.expected.clone())),
+            plan: options.dry_run.then(|| Plan::new(run, &observed, &facts)),
             exit,
         }
     }

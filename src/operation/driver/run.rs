@@ -12,7 +12,7 @@ use futures_util::{
 };
 
 use crate::{
-    model::{Attempt, LOCK, Operation, Primary, Stage, change::Expected},
+    model::{Attempt, LOCK, Operation, Primary, Stage, change::Expected, prediction::Prediction},
     operation::{
         context::Context,
         driver::{
@@ -61,6 +61,9 @@ pub struct Facts {
     pub versions: Option<(u32, u32)>,
     /// The durations of past failovers.
     pub expected: Option<Expected>,
+    pub prediction: Option<Prediction>,
+    /// How many pages the target has read into its buffers. `None` if that was not possible.
+    pub warmed_pages: Option<u64>,
     /// Sessions that were terminated because they blocked the pause or the replay on the target, and receivers of WAL.
     pub terminated: Vec<Terminated>,
     /// The databases that were held ahead of the others.

@@ -96,7 +96,7 @@ pub fn lock<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
 
 /// Runs [`Table::prepare`] while clients work.
 pub fn prepare<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
-    let limit = run.options.prepare_timeout + SLACK;
+    let limit = run.options.prepare_timeout + run.options.warm_timeout + 2 * SLACK;
     noted(run, Duration::ZERO, Step::new(Stage::Prepare.name(), limit, table.prepare(run)))
 }
 

@@ -33,6 +33,8 @@ pub async fn run(context: &Context) -> Report {
 #[derive(Default)]
 pub struct Failover {
     stop: PrimaryStop,
+    /// The call that moves the primary, until its answer is heard.
+    call: tokio::sync::Mutex<Option<request::MoveCall>>,
     /// The cluster manager no longer has pgcm's request to move the primary.
     is_withdrawn: AtomicBool,
 }
@@ -51,11 +53,11 @@ impl Failover {
             steps::prepare(run, table),
             self.stop.pause(run, table),
             self.stop
-                .migrate(run, |checked, limit| request::send(run, checked, limit))
+                .migrate(run, |checked, limit| self.send(run, checked, limit))
                 .before_undo(self.withdraw_if_unconfirmed(run)),
             self.stop.follow(run),
             steps::resume(run),
-            primary_stop::unmigrate(run, self.withdraw_after_move(run)),
+            self.stop.unmigrate(run, self.withdraw_after_move(run)),
             Step::new(Stage::Verify.name(), verify_limit, self.verify(run)),
         ]
     }

@@ -2,34 +2,61 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use pgcm_postgres::terminated::Terminated;
 use pgcm_system::span::millis;
+use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{
     manager::{SETTLE_LIMIT, profile::Advice},
     model::{Primary, Stage, finding::joined},
     operation::{
-        driver::{check::Checked, pipeline::Leftover, run::Run},
+        driver::{
+            check::Checked,
+            pipeline::Leftover,
+            run::{CALL_GRACE, Run},
+        },
         failover::Failover,
         primary_stop::RETRY,
     },
-    rpc::{Peer, pb},
+    rpc::{Peer, PeerError, pb},
 };
 
-/// Asks the primary's supervise to move it within `limit`. Returns the new primary, published and writable.
-pub(super) async fn send(run: &Run, checked: &Checked, limit: Duration) -> Result<Primary, String> {
-    let request = pb::MigrateRequest {
-        attempt: Some(run.claim()),
-        target: checked.target.clone(),
-        timeout_ms: millis(limit),
-        constraint_lifetime_ms: millis(run.options.constraint_lifetime),
-    };
-    let answer = checked.supervise.peer.migrate(request, limit + RETRY).await;
-    let (primary, ended) = answer.map_err(|error| error.to_string())?;
-    run.add_terminated(ended);
-    Ok(primary)
-}
+/// The call that moves the primary. It returns the new one, and the receivers of WAL that it has disconnected.
+pub(super) type MoveCall = JoinHandle<Result<(Primary, Vec<Terminated>), PeerError>>;
 
 impl Failover {
+    /// Asks the primary's supervise to move it within `limit`. Returns the new primary, published and writable.
+    ///
+    /// The call outlasts this future, because clients continue as soon as the target itself has answered.
+    pub(super) async fn send(
+        &self,
+        run: &Run,
+        checked: &Checked,
+        limit: Duration,
+    ) -> Result<Primary, String> {
+        let request = pb::MigrateRequest {
+            attempt: Some(run.claim()),
+            target: checked.target.clone(),
+            timeout_ms: millis(limit),
+            constraint_lifetime_ms: millis(run.options.constraint_lifetime),
+        };
+        let peer = checked.supervise.peer.clone();
+        let call = tokio::spawn(async move { peer.migrate(request, limit + RETRY).await });
+        *self.call.lock().await = Some(call);
+        self.answer(run).await
+    }
+
+    /// The answer to [`Self::send`], unless that was heard already.
+    async fn answer(&self, run: &Run) -> Result<Primary, String> {
+        let mut call = self.call.lock().await;
+        let answer = call.as_mut().ok_or("no move is requested")?.await;
+        *call = None;
+        let (primary, ended) = answer.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
+        run.add_terminated(ended);
+        self.stop.note_answer();
+        Ok(primary)
+    }
+
     /// The checked cluster, if its cluster manager may still have pgcm's move request.
     fn with_request<'a>(&self, run: &'a Run) -> Option<&'a Checked> {
         let is_open = run.facts.lock().has_requested_change && !self.is_withdrawn.load(Relaxed);
@@ -40,6 +67,7 @@ impl Failover {
     pub(super) async fn withdraw_after_move(&self, run: &Run) -> Option<Leftover> {
         let peer = &self.with_request(run)?.supervise.peer;
         run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);
+        let _ = timeout(CALL_GRACE, self.answer(run)).await;
         let limit = SETTLE_LIMIT + run.options.resume_timeout / 2;
         self.is_withdrawn.store(peer.unmigrate(run.claim(), limit).await.is_ok(), Relaxed);
         self.withdraw(run).await
@@ -76,7 +104,8 @@ impl Failover {
     async fn withdraw(&self, run: &Run) -> Option<Leftover> {
         let checked = self.with_request(run)?;
         let limit = SETTLE_LIMIT + run.options.resume_timeout;
-        let decisive = (!self.stop.is_answered()).then_some(checked.supervise.peer.name());
+        let may_move = !self.stop.is_answered() && self.stop.is_in_doubt(run);
+        let decisive = may_move.then_some(checked.supervise.peer.name());
         let call = |peer: Peer| async move { peer.unmigrate(run.claim(), limit).await };
         let errors = run.first_success(Stage::Unmigrate, checked, decisive, call).await.err();
         self.is_withdrawn.store(errors.is_none(), Relaxed);

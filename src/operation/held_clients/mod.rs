@@ -1,8 +1,10 @@
 //! Clients that wait at every PgBouncer: a value that any operation can use.
 
+mod release;
+mod served;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
     ops::Range,
     pin::pin,
     sync::Arc,
@@ -17,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     model::Stage,
     operation::{
-        driver::pipeline::{Leftover, StepError, StepErrorKind},
+        driver::pipeline::{StepError, StepErrorKind},
         driver::run::{CALL_GRACE, Run},
         progress::Event,
     },
@@ -30,8 +32,6 @@ use crate::{
 
 /// After one agent fails, the others get this long to report their own errors.
 const OTHER_ERRORS_WAIT: Duration = Duration::from_millis(200);
-/// Interval between two tries of the same call.
-const RETRY: Duration = Duration::from_millis(100);
 
 /// Databases that are held while pgcm waits for their long transactions resume this long after the last renewal.
 pub const HOLD_LEASE: Duration = Duration::from_secs(4);
@@ -51,6 +51,8 @@ pub struct PauseTry {
     pub first: BTreeMap<String, Vec<String>>,
     /// The databases whose session pools and replication clients this try does not wait for.
     pub disconnectable: Vec<String>,
+    /// No PgBouncer on a Postgres node has a client. So no other one leads through them, and all can pause at once.
+    pub is_unchained: bool,
 }
 
 /// The pause of all clients. Store it before [`Self::pause`], so that the undo finds it.
@@ -93,6 +95,10 @@ struct PauseRequests {
     /// When the agent confirmed that its clients continue for good.
     resumed_at: Option<Instant>,
     holds_databases: bool,
+    /// What it has said about its clients after the resume.
+    served: Option<pb::ServedResponse>,
+    /// It has not answered that question. An older agent does not know it.
+    is_mute: bool,
 }
 
 impl PausedAgent {
@@ -143,6 +149,12 @@ impl HeldClients {
         self.agents.iter().map(|paused| &paused.agent)
     }
 
+    /// The names of the agents that pause on Postgres nodes.
+    pub fn on_nodes(&self) -> Vec<&str> {
+        let on_nodes = self.agents.iter().filter(|it| it.tier == Tier::Postgres);
+        on_nodes.map(|it| it.agent.peer.name()).collect()
+    }
+
     /// Begins a try to pause. All its pauses expire `pause_expiry` from now.
     pub fn begin(&self) {
         let mut tries = self.tries.lock();
@@ -191,8 +203,11 @@ impl HeldClients {
     /// Pauses all clients, application machines first. Call [`Self::begin`] before.
     pub async fn pause(&self, run: &Run, this: &PauseTry) -> Result<(), StepError> {
         let until = Instant::now() + this.timeout;
-        self.pause_tier(run, Tier::App, this, until).await?;
-        self.pause_tier(run, Tier::Postgres, this, until).await
+        if this.is_unchained {
+            return self.pause_tiers(run, &[Tier::App, Tier::Postgres], this, until).await;
+        }
+        self.pause_tiers(run, &[Tier::App], this, until).await?;
+        self.pause_tiers(run, &[Tier::Postgres], this, until).await
     }
 
     /// Holds the `databases` for [`HOLD_LEASE`], and does not wait for their transactions.
@@ -239,41 +254,6 @@ impl HeldClients {
         Ok(())
     }
 
-    /// Waits until each agent's PgBouncer follows `address`, and resumes its clients immediately. A slow proxy does not
-    /// delay the clients of the others. Resume is tried once; [`Self::resume`] repeats it where it failed.
-    pub async fn follow(&self, run: &Run, address: IpAddr) -> Result<(), StepError> {
-        let (followed, _) =
-            self.follow_and_resume(run, Stage::Follow, Some(address), Instant::now(), false).await;
-        StepError::unless_empty(&followed)
-    }
-
-    /// Makes sure that every agent has resumed its clients.
-    pub async fn resume(&self, run: &Run) -> Result<(), StepError> {
-        let until = Instant::now() + run.options.resume_timeout;
-        StepError::unless_empty(
-            &self.follow_and_resume(run, Stage::Resume, None, until, false).await.1,
-        )
-    }
-
-    /// Undoes the pause. Each PgBouncer first follows `address`, if there is one. When the time is up, clients are resumed
-    /// in any case, because the pause expires then.
-    pub async fn undo(&self, run: &Run, address: Option<IpAddr>) -> Vec<Leftover> {
-        let (resume_timeout, pause_expiry) = (run.options.resume_timeout, self.pause_expiry);
-        let until = self.deadline().max(Instant::now()) + resume_timeout;
-        let (followed, resumed) =
-            self.follow_and_resume(run, Stage::Pause, address, until, true).await;
-        let remedy =
-            "see the log of `pgcm proxy` there; its clients reach the old primary until it follows";
-        let followed = followed.iter().map(|error| Leftover::new(error.to_string(), remedy));
-        let remedy = format!(
-            "the pause expires by itself {pause_expiry:?} after it began; check with `pgcm status`"
-        );
-        let resumed = resumed
-            .iter()
-            .map(|error| Leftover::new(format!("clients may still be paused: {error}"), &remedy));
-        followed.chain(resumed).collect()
-    }
-
     /// Returns the server connections that the PgBouncers of all agents use. Agents that do not answer are left
     /// out.
     ///
@@ -286,11 +266,11 @@ impl HeldClients {
         found.into_iter().map(|(pid, port)| pb::Backend { pid, port }).collect()
     }
 
-    /// Pauses the agents of one `tier` at once. They wait for open transactions `until` then.
-    async fn pause_tier(
+    /// Pauses the agents of these `tiers` at once. They wait for open transactions `until` then.
+    async fn pause_tiers(
         &self,
         run: &Run,
-        tier: Tier,
+        tiers: &[Tier],
         this: &PauseTry,
         until: Instant,
     ) -> Result<(), StepError> {
@@ -302,7 +282,7 @@ impl HeldClients {
             ));
         }
         let mut calls = Vec::new();
-        for paused in self.agents.iter().filter(|paused| paused.tier == tier) {
+        for paused in self.agents.iter().filter(|paused| tiers.contains(&paused.tier)) {
             paused.asked.lock().paused_at.get_or_insert(now);
             let peer = &paused.agent.peer;
             calls.push((peer.name().to_owned(), self.pause_agent(run, peer, this, now..until)));
@@ -359,81 +339,5 @@ impl HeldClients {
         peer.pause(request, (timeout + this.grace).min(expiry)).await?;
         run.progress.report(&Event::Paused { agent: peer.name(), took: wait.start.elapsed() });
         Ok(())
-    }
-
-    /// On every agent that holds clients: waits until its PgBouncer follows `address`, if there is one, and
-    /// then resumes. Returns the errors of following and the errors of resuming.
-    async fn follow_and_resume(
-        &self,
-        run: &Run,
-        step: Stage,
-        address: Option<IpAddr>,
-        resume_until: Instant,
-        resume_anyway: bool,
-    ) -> (Vec<PeerError>, Vec<PeerError>) {
-        let mut calls = Vec::new();
-        for paused in self.agents.iter().filter(|it| it.is_holding()) {
-            let peer = &paused.agent.peer;
-            calls.push((peer.name().to_owned(), async move {
-                let followed = match address.filter(|_| paused.agent.follows) {
-                    Some(address) => self.await_following(run, peer, address).await,
-                    None => Ok(()),
-                };
-                if followed.is_err() && !resume_anyway {
-                    return (followed.err(), None);
-                }
-                let request =
-                    pb::ResumeRequest { attempt: Some(run.claim()), ..Default::default() };
-                let resume = || peer.resume(request.clone(), run.options.resume_timeout);
-                // A stale token is an error too: the agent knows a newer attempt, but that one may not have taken over the
-                // pause yet.
-                let resumed = retry_until(resume_until, resume).await;
-                if resumed.is_ok() {
-                    let held = paused.note_resumed();
-                    run.progress.report(&Event::Resumed { agent: peer.name(), held });
-                }
-                (followed.err(), resumed.err())
-            }));
-        }
-        let (followed, resumed): (Vec<_>, Vec<_>) = run.call_all(step, calls).unzip().await;
-        (followed.into_iter().flatten().collect(), resumed.into_iter().flatten().collect())
-    }
-
-    /// Waits until the PgBouncers of one agent use `address`, at most until the pause expires.
-    async fn await_following(
-        &self,
-        run: &Run,
-        peer: &Peer,
-        address: IpAddr,
-    ) -> Result<(), PeerError> {
-        let deadline = self.deadline();
-        let follow = || {
-            // Try once even if the time is up: it probably follows already.
-            let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
-            let request = pb::FollowRequest {
-                attempt: Some(run.claim()),
-                address: address.to_string(),
-                timeout_ms: millis(left),
-                cluster: self.cluster.lock().clone(),
-            };
-            peer.follow(request, left + RETRY)
-        };
-        retry_until(deadline, follow).await
-    }
-}
-
-/// Repeats `call` until it succeeds, or another try cannot help, or `until`.
-async fn retry_until<F: Future<Output = Result<(), PeerError>>>(
-    until: Instant,
-    call: impl Fn() -> F,
-) -> Result<(), PeerError> {
-    loop {
-        match call().await {
-            Err(error @ (PeerError::Stale { .. } | PeerError::Unauthenticated { .. })) => {
-                return Err(error);
-            }
-            Err(_) if Instant::now() + RETRY < until => sleep(RETRY).await,
-            result => return result,
-        }
     }
 }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
 
 use crate::{
     model::{Check, Stage},
@@ -10,39 +13,78 @@ use crate::{
         driver::run::Run,
         primary_stop::{PrimaryStop, budget},
     },
-    rpc::agent::supervise,
+    rpc::{PeerError, agent::supervise, pb},
 };
 
 /// Limit for the answer of the new primary, once it is known that commits end there.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
+/// A task that returns when the new primary had its synchronous standbys.
+pub(super) type StandbyWait = JoinHandle<Result<Instant, PeerError>>;
+
 impl PrimaryStop {
-    /// Keeps clients waiting until the new primary has a synchronous standby, if it was promoted without one. At most
-    /// `synchronous-wait`, and never beyond the pause. Then begins to measure how long commits still wait in Postgres.
-    pub(super) async fn await_standby(&self, run: &Run) {
+    /// Keeps clients waiting until no commit on the new primary can end without a synchronous standby, if it was promoted
+    /// without one. At most `synchronous-wait`, and never beyond the pause.
+    ///
+    /// That standby may still be connecting. Then the pools log in meanwhile, and commits wait for it in Postgres.
+    pub(super) async fn await_demand(&self, run: &Run) {
         let (Ok(checked), Some(new)) = (run.checked(), self.new_primary(run)) else { return };
         let Some(agent) = supervise(&checked.agents, &new.name) else { return };
-        let limit = run.options.synchronous_wait.min(budget(run));
-        if checked.manager.promotes_alone() && limit.as_millis() > 0 {
-            run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
-            match agent.peer.commits(run.claim(), true, limit).await {
-                Ok(_) => return,
-                Err(error) => {
-                    let words = format!(
-                        "clients continued although {} may have had too few synchronous standbys, so commits were on \
-                         fewer machines, or waited for a standby: {error}",
-                        new.name
-                    );
-                    run.add([Check::SyncAfterMove.warn(words, "")]);
-                }
-            }
+        let (limit, begun) = (run.options.synchronous_wait.min(budget(run)), Instant::now());
+        if !checked.manager.promotes_alone() || limit.as_millis() == 0 {
+            return self.measure_commits(run);
         }
-        let (peer, attempt, limit) = (agent.peer.clone(), run.claim(), run.options.verify_timeout);
+        run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
+        let copied =
+            pb::CommitsRequest { attempt: Some(run.claim()), copied: true, ..Default::default() };
+        match agent
+            .peer
+            .commits(pb::CommitsRequest { demanded: true, ..copied.clone() }, limit)
+            .await
+        {
+            Ok(answer) if answer.is_pending => {
+                let (peer, left) = (agent.peer.clone(), limit.saturating_sub(begun.elapsed()));
+                let waited =
+                    async move { peer.commits(copied, left).await.map(|_| Instant::now()) };
+                *self.standby.lock() = Some(tokio::spawn(waited));
+            }
+            Ok(_) => {}
+            Err(error) => self.continue_alone(run, &error),
+        }
+    }
+
+    /// Waits for the standby that was still connecting when clients continued, for the rest of `synchronous-wait`.
+    pub(super) async fn await_standby(&self, run: &Run) {
+        let Some(standby) = self.standby.lock().take() else { return };
+        match standby.await {
+            Ok(Ok(at)) => run.facts.lock().commits_at = Some(at),
+            Ok(Err(error)) => self.continue_alone(run, &error),
+            Err(_) => {}
+        }
+    }
+
+    /// Warns that no synchronous standby was seen in time, because of this `error`.
+    fn continue_alone(&self, run: &Run, error: &PeerError) {
+        let words = format!(
+            "clients continued although {} may have had too few synchronous standbys, so commits were on fewer machines, or \
+             waited for a standby: {error}",
+            self.new_primary(run).map(|it| it.name).unwrap_or_default()
+        );
+        run.add([Check::SyncAfterMove.warn(words, "")]);
+        self.measure_commits(run);
+    }
+
+    /// Begins to measure how long commits still wait in Postgres.
+    fn measure_commits(&self, run: &Run) {
+        let (Ok(checked), Some(new)) = (run.checked(), self.new_primary(run)) else { return };
+        let Some(agent) = supervise(&checked.agents, &new.name) else { return };
+        let (peer, limit) = (agent.peer.clone(), run.options.verify_timeout);
+        let request = pb::CommitsRequest { attempt: Some(run.claim()), ..Default::default() };
         let measured = tokio::spawn(async move {
             let begun = Instant::now();
-            let waited = peer.commits(attempt, false, limit).await;
+            let answer = peer.commits(request, limit).await;
             // After the limit they still wait. An older agent refuses at once.
-            waited.unwrap_or(begun.elapsed() >= limit).then(Instant::now)
+            answer.map_or(begun.elapsed() >= limit, |it| it.waited).then(Instant::now)
         });
         *self.commits.lock() = Some(measured);
     }

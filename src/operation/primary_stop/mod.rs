@@ -1,34 +1,35 @@
 //! The steps of every operation in which the primary stops while clients are held: it moves, or restarts in place.
 
+mod check;
 mod commits;
 mod find;
+mod prepare;
 
 use std::{
+    future::pending,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use pgcm_system::span::millis;
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
-use futures_util::StreamExt;
-
+pub(super) use self::{check::check_with_time, prepare::prepare};
 use crate::{
     manager::{SETTLE_LIMIT, profile::Advice},
-    model::{Check, Effect, Primary, Stage, change::expected},
+    model::{Effect, Primary, Stage},
     operation::driver::{
         Table,
         check::Checked,
         pipeline::{Leftover, Outcome, Step, StepError, Stopped},
-        run::{CALL_GRACE, Run},
+        run::Run,
         steps::{self, SLACK},
     },
-    rpc::{agent::supervises, pb},
-    store::history,
+    rpc::agent::supervises,
 };
 
 /// No move is begun with less time than this.
@@ -36,6 +37,8 @@ const LEAST_MOVE: Duration = Duration::from_millis(500);
 /// Clients that were just resumed are opening connections. Withdrawing the request may make the cluster manager compute a
 /// new plan, which uses the processors, so that waits for this long.
 const CLIENTS_FIRST: Duration = Duration::from_millis(300);
+/// The same at most, while some of them are not served yet.
+const SERVED_FIRST: Duration = Duration::from_secs(2);
 /// Interval between two tries to find the primary.
 pub(super) const RETRY: Duration = Duration::from_millis(200);
 
@@ -47,12 +50,19 @@ pub(super) struct PrimaryStop {
     is_answered: AtomicBool,
     /// Finds out when commits on the new primary could end, if they could not at once.
     commits: Mutex<Option<JoinHandle<Option<Instant>>>>,
+    /// Waits for the synchronous standby of the new primary, if its commits do that in Postgres.
+    standby: Mutex<Option<commits::StandbyWait>>,
 }
 
 impl PrimaryStop {
     /// Whether the agent that was asked for the stop has named the primary after it.
     pub(super) fn is_answered(&self) -> bool {
         self.is_answered.load(Relaxed)
+    }
+
+    /// Notes that the agent that was asked for the stop has named the primary after it.
+    pub(super) fn note_answer(&self) {
+        self.is_answered.store(true, Relaxed);
     }
 
     /// The primary, if it is known to be a different node than before, or to have restarted as planned.
@@ -66,8 +76,9 @@ impl PrimaryStop {
     pub(super) fn pause<'a>(&'a self, run: &'a Run, table: &'a dyn Table) -> Step<'a> {
         steps::pause(run, table).before_undo(async {
             if run.held().is_ok_and(|held| held.are_waiting()) {
-                self.await_standby(run).await;
+                self.await_demand(run).await;
             }
+            self.await_standby(run).await;
             Vec::new()
         })
     }
@@ -91,10 +102,15 @@ impl PrimaryStop {
             }
             run.facts.lock().has_requested_change = true;
             run.awaiting(Stage::Migrate, &[checked.supervise.peer.name().to_owned()]);
-            let answer = request(checked, budget).await.map_err(StepError::failed)?;
+            let answer = tokio::select! {
+                biased;
+                answer = request(checked, budget) => {
+                    answer.inspect(|_| self.note_answer()).map_err(StepError::failed)?
+                }
+                promoted = promoted(run, checked, budget) => promoted,
+            };
             let stays = format!("{} is still the primary", answer.name);
             run.facts.lock().new_primary = Some(answer);
-            self.is_answered.store(true, Relaxed);
             self.new_primary(run).map(drop).ok_or_else(|| StepError::failed(stays))
         };
         let undo = async {
@@ -115,9 +131,34 @@ impl PrimaryStop {
         is_requested && self.new_primary(run).is_none()
     }
 
-    /// The step `follow`: waits for a synchronous standby of the new primary, then resumes clients there.
+    /// The step `follow`: waits until no commit on the new primary can end without its standby, then resumes clients there.
     pub(super) fn follow<'a>(&'a self, run: &'a Run) -> Step<'a> {
-        steps::follow(run, self.await_standby(run))
+        steps::follow(run, self.await_demand(run))
+    }
+
+    /// The step `unmigrate`: runs `withdraw`, which removes the request to the cluster manager, and releases the lock.
+    pub(super) fn unmigrate<'a>(
+        &'a self,
+        run: &'a Run,
+        withdraw: impl Future<Output = Option<Leftover>> + Send + 'a,
+    ) -> Step<'a> {
+        let options = &run.options;
+        let first = options.synchronous_wait.max(SERVED_FIRST);
+        let limit = first + 2 * SETTLE_LIMIT + options.resume_timeout * 3 / 2 + 2 * SLACK;
+        Step::new(Stage::Unmigrate.name(), limit, async {
+            let noted = async {
+                sleep(CLIENTS_FIRST).await;
+                let _ = run.note(Stage::Unmigrate.name()).await;
+            };
+            // Once the lock is free, a setting may be restored that makes commits wait for the standby.
+            tokio::join!(
+                noted,
+                run.held()?.await_served(run, SERVED_FIRST),
+                self.await_standby(run)
+            );
+            let (request, lock) = (withdraw.await, run.release_lock().await);
+            request.or(lock).map_or(Ok(()), |leftover| Err(StepError::failed(leftover.what)))
+        })
     }
 
     /// The step `verify` without a wait for the old primary: it only notes when commits could complete.
@@ -140,65 +181,22 @@ impl PrimaryStop {
     }
 }
 
-/// Runs `check`, and also refuses if `pause-expiry` is too short for a move, even if the pause itself takes no time.
-pub(super) async fn check_with_time(
-    run: &Run,
-    check: impl Future<Output = Result<(), StepError>>,
-) -> Result<(), StepError> {
-    let past = timeout(run.options.health_check_timeout, history::read(&run.store));
-    let (checked, past) = tokio::join!(check, past);
-    // The operation also works without the durations of past ones.
-    run.facts.lock().expected = past.ok().and_then(|read| expected(&read.ok()?.1));
-    let (budget, least) = (budget(run), least_budget(run));
-    if budget >= least {
-        return checked;
+/// Returns when a standby says that it is published as the new primary. The old primary learns that from the store, some
+/// round trips later. It never returns if no standby says so within `limit`.
+async fn promoted(run: &Run, checked: &Checked, limit: Duration) -> Primary {
+    let may_be = |node: &String| match run.operation.has(Effect::Promotion) {
+        true => *node == checked.target,
+        false => *node != checked.primary.name,
+    };
+    let standbys = supervises(&checked.agents).filter(|it| may_be(&it.host));
+    let calls = standbys.map(|it| it.peer.promoted(run.claim(), checked.primary.timeline, limit));
+    let mut answers = FuturesUnordered::from_iter(calls);
+    while let Some(answer) = answers.next().await {
+        if let Ok(primary) = answer {
+            return primary;
+        }
     }
-    let words = format!(
-        "pause-expiry ({:?}) leaves {budget:?} for the move, but past moves took so long that it needs at least {least:?}",
-        run.options.pause_expiry
-    );
-    checked.and(Err(run.refusal(Check::MoveTime.refuse(words, "raise failover.pause-expiry"))))
-}
-
-/// Makes the shutdown of the primary and the promotion of the target short, at the same time. Sessions that
-/// the replay on the target waits for are terminated, because clients would wait for them too.
-pub(super) async fn prepare(run: &Run) -> Result<(), StepError> {
-    let checked = run.checked()?;
-    let nodes = [&checked.primary.name, &checked.target];
-    let timeout = run.options.prepare_timeout;
-    let hastens =
-        !run.options.synchronous_wait.is_zero() && checked.agents.iter().all(|it| it.drains);
-    let mut calls = Vec::new();
-    for agent in supervises(&checked.agents).filter(|agent| nodes.contains(&&agent.host)) {
-        let moves = agent.host == checked.primary.name && run.operation.has(Effect::Promotion);
-        let target = if moves { checked.target.clone() } else { String::new() };
-        let (attempt, timeout_ms) = (Some(run.claim()), millis(timeout));
-        let request = pb::PrepareRequest { attempt, timeout_ms, target, hastens };
-        calls.push((
-            agent.peer.name().to_owned(),
-            agent.peer.prepare(request, timeout + CALL_GRACE),
-        ));
-    }
-    let (mut answers, mut errors) = (run.call_all(Stage::Prepare, calls), Vec::new());
-    while let Some((ended, result)) = answers.next().await {
-        run.add_terminated(ended);
-        errors.extend(result.err());
-    }
-    StepError::unless_empty(&errors)
-}
-
-/// The step `unmigrate`: runs `withdraw`, which removes the request to the cluster manager, and releases the lock.
-pub(super) fn unmigrate<'a>(
-    run: &'a Run,
-    withdraw: impl Future<Output = Option<Leftover>> + Send + 'a,
-) -> Step<'a> {
-    let limit = CLIENTS_FIRST + 2 * SETTLE_LIMIT + run.options.resume_timeout * 3 / 2 + SLACK;
-    Step::new(Stage::Unmigrate.name(), limit, async {
-        sleep(CLIENTS_FIRST).await;
-        let (request, _) = tokio::join!(withdraw, run.note(Stage::Unmigrate.name()));
-        let lock = run.release_lock().await;
-        request.or(lock).map_or(Ok(()), |leftover| Err(StepError::failed(leftover.what)))
-    })
+    pending().await
 }
 
 /// How long the primary's stop may take now: the rest of the pause, minus a margin in which PgBouncers follow.

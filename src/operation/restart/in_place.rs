@@ -39,7 +39,7 @@ impl Table for RestartInPlace {
             self.stop.migrate(run, restart),
             self.stop.follow(run),
             steps::resume(run),
-            primary_stop::unmigrate(run, async { None }),
+            self.stop.unmigrate(run, async { None }),
             self.stop.verify_commits(run),
         ]
     }

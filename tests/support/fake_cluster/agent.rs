@@ -215,7 +215,7 @@ impl pb::agent_server::Agent for FakeAgent {
         let address = request.into_inner().address;
         self.answer("follow", || async move {
             self.cluster.lock().followed.insert(self.host.to_owned(), address);
-            Ok(pb::FollowResponse {})
+            Ok(pb::FollowResponse::default())
         })
         .await
     }
@@ -234,6 +234,22 @@ impl pb::agent_server::Agent for FakeAgent {
         _: Request<pb::DisconnectRequest>,
     ) -> Answer<pb::DisconnectResponse> {
         Err(Status::unimplemented("disconnect"))
+    }
+
+    async fn served(&self, _: Request<pb::ServedRequest>) -> Answer<pb::ServedResponse> {
+        Err(Status::unimplemented("served"))
+    }
+
+    async fn hot_pages(&self, _: Request<pb::HotPagesRequest>) -> Answer<pb::HotPagesResponse> {
+        Err(Status::unimplemented("hot_pages"))
+    }
+
+    async fn warm(&self, _: Request<pb::WarmRequest>) -> Answer<pb::WarmResponse> {
+        Err(Status::unimplemented("warm"))
+    }
+
+    async fn promoted(&self, _: Request<pb::PromotedRequest>) -> Answer<pb::MigrateResponse> {
+        Err(Status::unimplemented("promoted"))
     }
 
     async fn blockers(&self, _: Request<pb::BlockersRequest>) -> Answer<pb::BlockersResponse> {
@@ -268,6 +284,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 checkpoint_ms: 0,
                 terminated,
                 failure: state.unprepared.clone(),
+                knows_final: false,
             })
         })
         .await
@@ -297,9 +314,10 @@ impl pb::agent_server::Agent for FakeAgent {
     async fn commits(&self, request: Request<pb::CommitsRequest>) -> Answer<pb::CommitsResponse> {
         let call = if request.into_inner().copied { "copied" } else { "commits" };
         if !self.cluster.lock().faults.contains_key(call) {
-            return Ok(Response::new(pb::CommitsResponse { waited: false }));
+            return Ok(Response::new(pb::CommitsResponse::default()));
         }
-        self.answer(call, || async { Ok(pb::CommitsResponse { waited: true }) }).await
+        self.answer(call, || async { Ok(pb::CommitsResponse { waited: true, is_pending: false }) })
+            .await
     }
 
     async fn unmigrate(&self, _: Request<pb::UnmigrateRequest>) -> Answer<pb::UnmigrateResponse> {

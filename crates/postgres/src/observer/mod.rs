@@ -11,6 +11,7 @@ pub mod commits;
 pub mod databases;
 pub mod extensions;
 mod files;
+pub mod hot_pages;
 mod last_query;
 pub mod omissions;
 pub mod own_log;
@@ -33,7 +34,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
@@ -188,23 +189,6 @@ const BURDENS: &str = "
                (SELECT extract(epoch FROM now() - min(modification))::bigint
                   FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END) AS archive_waits";
 
-/// A shutdown also writes unlogged tables. From Postgres 19 on, a checkpoint can do that earlier.
-///
-/// A standby that connects to another server, or follows a new timeline, receives the current WAL segment from its
-/// beginning, while clients wait. So a primary begins a new one, once a quarter is used: slots count the rest too. With an
-/// archive, its shutdown does that.
-///
-/// A checkpoint in the new segment removes the old one, so a slot or `wal_keep_size` must keep that for each standby.
-const CHECKPOINT: &str = "
-    SELECT CASE WHEN pg_is_in_recovery() OR current_setting('archive_mode') <> 'off' THEN ''
-                WHEN (pg_walfile_name_offset(pg_current_wal_insert_lsn())).file_offset
-                     < pg_size_bytes(current_setting('wal_segment_size')) / 4 THEN ''
-                WHEN pg_size_bytes(current_setting('wal_keep_size')) < pg_size_bytes(current_setting('wal_segment_size'))
-                 AND EXISTS (SELECT pid FROM pg_stat_replication EXCEPT SELECT active_pid FROM pg_replication_slots) THEN ''
-                ELSE 'SELECT pg_switch_wal();' END
-        || CASE WHEN current_setting('server_version_num')::int >= 190000 THEN 'CHECKPOINT (FLUSH_UNLOGGED)'
-                ELSE 'CHECKPOINT' END AS name";
-
 const DELAYS: &str = "
     SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS replay_paused,
            (SELECT setting::bigint FROM pg_settings WHERE name = 'recovery_min_apply_delay') AS apply_delay,
@@ -252,25 +236,6 @@ impl Postgres {
     /// What would make the promotion of this standby slow.
     pub async fn delays(&self) -> Result<Delays, PostgresError> {
         self.one("report its replay progress", DELAYS).await
-    }
-
-    /// Runs CHECKPOINT, so that a shutdown or promotion soon afterwards is short. Returns how long it took.
-    ///
-    /// # Errors
-    /// [`PostgresError::TimedOut`] if it takes longer than `limit`. Postgres then continues the checkpoint.
-    pub async fn checkpoint(&self, limit: Duration) -> Result<Duration, PostgresError> {
-        const WHAT: &str = "finish a CHECKPOINT";
-        let begun = Instant::now();
-        let work = async {
-            let client = self.connect(limit).await?;
-            let sql = client.query_typed(CHECKPOINT, &[]).await.map_err(|s| refused(WHAT, s))?;
-            let sql = row::names(WHAT, &sql)?.concat();
-            client.batch_execute(&sql).await.map_err(|source| refused(WHAT, source))
-        };
-        match timeout(limit, work).await {
-            Ok(done) => done.map(|()| begun.elapsed()),
-            Err(_) => Err(PostgresError::TimedOut { what: WHAT, limit }),
-        }
     }
 
     /// Reads the first row of the answer. Errors say that the server was asked to do `what`.
@@ -334,9 +299,13 @@ impl Postgres {
         self.open(database, limit).await.map_err(PostgresError::Connect)
     }
 
+    fn socket(&self) -> PathBuf {
+        self.options.socket_dir.join(format!(".s.PGSQL.{}", self.options.port))
+    }
+
     async fn open(&self, database: &str, limit: Duration) -> Result<Client, SessionError> {
         let options = &self.options;
-        let socket = options.socket_dir.join(format!(".s.PGSQL.{}", options.port));
+        let socket = self.socket();
         let (server, version) = match &options.remote {
             Some(remote) => (Server::Remote(&**remote), 0),
             None => {

@@ -214,6 +214,11 @@ impl Outages {
                         break;
                     }
                 }
+                if self.pauser.status().borrow().paused {
+                    // The primary stops on purpose, and its shutdown would wait for each probe.
+                    let _ = self.pauser.status().wait_for(|it| !it.paused).await;
+                    continue;
+                }
                 match tokio::join!(probe::accepts(server), self.served(server)) {
                     (Err(Gone::Refuses), _) => return Gone::Refuses,
                     (Err(Gone::Silent), before)

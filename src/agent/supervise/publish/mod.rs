@@ -8,6 +8,7 @@ pub mod change_log;
 pub mod late;
 pub mod leftover;
 pub mod observation;
+mod promotion;
 mod write;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -20,9 +21,14 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub use crate::agent::supervise::publish::observation::{Latest, Outcome, Stored};
+pub use crate::agent::supervise::publish::{
+    observation::{Latest, Outcome, Stored},
+    promotion::Promotion,
+};
 use crate::{
-    agent::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover},
+    agent::supervise::publish::{
+        absent::Absent, change_log::ChangeLog, leftover::Leftover, write::Keys,
+    },
     manager::Promotions,
 };
 use pgcm_postgres::{
@@ -61,6 +67,8 @@ const BURST_INTERVAL: Duration = Duration::from_millis(20);
 const LEAVING: Duration = Duration::from_millis(500);
 /// Interval between two queries whether a server that is being promoted has left recovery.
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// Interval between two queries to Postgres while clients wait for a promotion that nobody announces.
+const AWAITED_INTERVAL: Duration = Duration::from_millis(5);
 /// Minimum time between two polls that urgent pokes from the cluster manager trigger.
 const HURRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval for asking a primary that is already published. It may have been demoted and promoted again.
@@ -106,6 +114,10 @@ pub struct Publisher<P = Postgres> {
     /// The published primary that was last seen to work, and when. An outage is measured from then.
     in_place: Option<(Primary, Instant)>,
     absent: Absent,
+    /// Has one receiver for each caller that waits for a [`Promotion`].
+    callers: watch::Sender<()>,
+    /// What etcd had when such a caller came. The old primary writes nothing after that.
+    early_keys: Option<Keys>,
 }
 
 impl<P: LocalPostgres> Publisher<P> {
@@ -137,6 +149,8 @@ impl<P: LocalPostgres> Publisher<P> {
             asked_at: None,
             in_place: None,
             absent: Absent::default(),
+            callers: watch::Sender::new(()),
+            early_keys: None,
         };
         (publisher, receiver)
     }
@@ -144,6 +158,16 @@ impl<P: LocalPostgres> Publisher<P> {
     /// A channel that has the timeline of this node after each poll, if it is the primary.
     pub fn primary(&self) -> watch::Receiver<Option<u32>> {
         self.primary.subscribe()
+    }
+
+    /// A handle with which callers wait until this node is published as a new primary.
+    pub fn promotion(&self) -> Promotion {
+        Promotion { latest: self.latest.subscribe(), callers: self.callers.clone() }
+    }
+
+    /// Whether clients wait for a promotion of this node that the cluster manager does not announce.
+    fn is_awaited(&self) -> bool {
+        matches!(self.options.promotions, Promotions::Watched(_)) && !self.callers.is_closed()
     }
 
     /// Polls and publishes until `stop`.
@@ -156,8 +180,20 @@ impl<P: LocalPostgres> Publisher<P> {
         while !stop.is_cancelled() {
             let is_due = is_due(look_due, burst_ends)
                 || (self.absent.is_anyone_expected() && Instant::now() >= look_due);
-            if is_due || (Instant::now() >= early_from && self.is_unpublished_primary().await) {
-                self.round().await;
+            if !self.is_awaited() {
+                self.early_keys = None;
+            } else if self.early_keys.is_none() {
+                self.early_keys = self.read().await.ok();
+            }
+            let is_promoted =
+                !is_due && Instant::now() >= early_from && self.is_unpublished_primary().await;
+            if is_due || is_promoted {
+                let early_keys = self.early_keys.take_if(|_| is_promoted);
+                let may_be_old = early_keys.is_some();
+                self.round(early_keys).await;
+                if may_be_old && !self.is_published() {
+                    self.round(None).await;
+                }
                 look_due = Instant::now() + self.pause();
                 // A server that may not be published must not cause one poll after the other.
                 if !is_due && Instant::now() >= burst_ends && !self.is_published() {
@@ -174,6 +210,7 @@ impl<P: LocalPostgres> Publisher<P> {
             };
             let wait = match self.options.promotions {
                 Promotions::Announced(_) => wait,
+                Promotions::Watched(_) if self.is_awaited() => wait.min(AWAITED_INTERVAL),
                 Promotions::Watched(interval) => wait.min(interval),
             };
             tokio::select! {
@@ -186,7 +223,7 @@ impl<P: LocalPostgres> Publisher<P> {
                     // Any user of this machine can send pokes, so their rate is limited.
                     let may_hurry = hurried_at.is_none_or(|at| at.elapsed() >= HURRY_INTERVAL);
                     if urgency == Urgency::Now && may_hurry {
-                        self.round().await;
+                        self.round(None).await;
                         hurried_at = Some(Instant::now());
                         // By then standbys have connected to a new primary.
                         look_due = Instant::now() + BURST.min(self.pause());
@@ -225,7 +262,7 @@ impl<P: LocalPostgres> Publisher<P> {
         let primary = self.latest.borrow().view().map(|view| view.primary.clone());
         let published = primary.filter(|it| it.name == self.options.node).map(|it| it.timeline);
         let interval = if published.is_some() { PUBLISHED_INTERVAL } else { BURST_INTERVAL };
-        if self.asked_at.is_some_and(|at| at.elapsed() < interval) {
+        if !self.is_awaited() && self.asked_at.is_some_and(|at| at.elapsed() < interval) {
             return false;
         }
         self.asked_at = Some(Instant::now());
@@ -250,12 +287,15 @@ impl<P: LocalPostgres> Publisher<P> {
     }
 
     /// Polls the cluster manager, Postgres and etcd once, and publishes this node if it is the primary.
-    async fn round(&mut self) {
+    ///
+    /// `keys` that were read earlier save a question to etcd. If they have changed since, the write fails.
+    async fn round(&mut self, keys: Option<Keys>) {
         let begun = Instant::now();
         // Clients may be waiting for a new primary. It has no readers yet.
         let is_new = matches!(self.latest.borrow().outcome, Outcome::Held(_));
         let seen = self.manager.observe_cascades(!is_new);
-        let (seen, keys, early) = tokio::join!(seen, self.read(), self.postgres.facts());
+        let keys = async { if let Some(keys) = keys { Ok(keys) } else { self.read().await } };
+        let (seen, keys, early) = tokio::join!(seen, keys, self.postgres.facts());
         let (seen, cascades) = match seen {
             Ok((seen, cascades)) => (Ok(seen), cascades),
             Err(error) => (Err(chain(&*error).to_string()), Vec::new()),

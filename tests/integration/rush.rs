@@ -1,0 +1,105 @@
+//! The time after a resume, in which the pools of a real PgBouncer log in again.
+
+use std::{fs, time::Duration};
+
+use pgcm::agent::{
+    pause::{Pauser, PauserOptions, book::Claim},
+    proxy::reload::{Change, Expected, Process, follow},
+};
+use pgcm_testing::{ends, equal, hang_limit};
+use tokio::time::sleep;
+
+use crate::support::{
+    NEVER, eventually, free_port,
+    pgbouncer::{Pgbouncer, pauser_options, pauser_with, start_pgbouncer},
+    postgres::{Postgres, connect, start_postgres, value},
+    wire::Wire,
+};
+
+/// PgBouncer's own `server_connect_timeout`.
+const OWN: Duration = Duration::from_secs(4);
+
+/// A PgBouncer that reaches Postgres through a wire, and has no connection to it.
+async fn start() -> (Postgres, Wire, Pgbouncer) {
+    let postgres = start_postgres().await;
+    let wire = Wire::to(&format!("127.0.0.1:{}", postgres.port)).await;
+    let own = format!("server_connect_timeout = {}", OWN.as_secs());
+    let pgbouncer = start_pgbouncer(free_port(), wire.port, &own).await;
+    (postgres, wire, pgbouncer)
+}
+
+fn pauser(pgbouncer: &Pgbouncer) -> Pauser {
+    let held_file = Some(pgbouncer.dir().join("held"));
+    pauser_with(PauserOptions { held_file, ..pauser_options(&[pgbouncer]) })
+}
+
+fn claim() -> Claim {
+    Claim { attempt: "a".into(), token: 1 }
+}
+
+async fn has_limit(pgbouncer: &Pgbouncer, limit: Duration) {
+    let shown = async || equal(pgbouncer.session().await.login_limit().await.unwrap(), Some(limit));
+    eventually("logins have this limit", shown).await;
+}
+
+async fn clients_wait(pgbouncer: &Pgbouncer, count: u64) {
+    let pools = async || pgbouncer.session().await.pools().await.unwrap();
+    let waiting =
+        async || equal(pools().await.iter().map(|it| it.waiting_clients).sum::<u64>(), count);
+    eventually("so many clients wait", waiting).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_login_after_a_pause_is_no_error_and_its_wait_is_reported() {
+    let (_postgres, wire, pgbouncer) = start().await;
+    let (pauser, port) = (pauser(&pgbouncer), pgbouncer.port);
+    let (held, late) = (connect(port, "app").await.unwrap(), connect(port, "app").await.unwrap());
+    pauser.pause(&claim(), NEVER / 2, NEVER).await.unwrap();
+    wire.cut(true);
+    let held = tokio::spawn(async move { value(&held, "SELECT 1").await });
+    clients_wait(&pgbouncer, 1).await;
+    pauser.resume(&claim()).await.unwrap();
+    has_limit(&pgbouncer, NEVER).await;
+
+    // The proxy renders its files again as soon as the standbys have followed.
+    let mut processes = vec![Process::new(pgbouncer.console())];
+    processes[0].pause = pauser.status();
+    follow(&mut processes, Expected::new(), Change::Files).await.remove(0).unwrap();
+    sleep(OWN + Duration::from_secs(1)).await;
+    let late = tokio::spawn(async move { value(&late, "SELECT 2").await });
+    clients_wait(&pgbouncer, 2).await;
+    assert!(pauser.served("a", Duration::from_millis(1)).await.unwrap().is_pending);
+
+    wire.cut(false);
+    assert_eq!([held.await.unwrap(), late.await.unwrap()], ["1", "2"]);
+    let served = pauser.served("a", hang_limit()).await.unwrap();
+    assert!(served.longest_wait_ms > OWN.as_secs() * 1_000, "{served:?}");
+    assert_eq!((served.unserved, served.is_pending), (0, false));
+    assert_eq!(pauser.served("b", hang_limit()).await, None);
+    has_limit(&pgbouncer, OWN).await;
+    assert!(!pgbouncer.log().contains("connect timeout"), "{}", pgbouncer.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_gives_up_while_it_is_held_is_counted() {
+    let (_postgres, _wire, pgbouncer) = start().await;
+    let pauser = pauser(&pgbouncer);
+    let client = connect(pgbouncer.port, "app").await.unwrap();
+    pgbouncer.command("SET query_wait_timeout = 3").await;
+    pauser.pause(&claim(), NEVER / 2, NEVER).await.unwrap();
+    ends("the client gets its error", client.simple_query("SELECT 1")).await.unwrap_err();
+    pauser.resume(&claim()).await.unwrap();
+    assert_eq!(pauser.served("a", hang_limit()).await.unwrap().unserved, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_process_restores_a_limit_that_a_killed_one_had_raised() {
+    let (_postgres, _wire, pgbouncer) = start().await;
+    pgbouncer.session().await.limit_logins(NEVER).await.unwrap();
+    let (file, own) = (pgbouncer.dir().join("held.limits"), [(pgbouncer.socket(), OWN)]);
+    fs::write(&file, serde_json::to_string(&std::collections::BTreeMap::from(own)).unwrap())
+        .unwrap();
+    let _pauser = pauser(&pgbouncer);
+    has_limit(&pgbouncer, OWN).await;
+    assert!(!file.exists());
+}
