@@ -5,7 +5,7 @@ DEBIAN ?= trixie
 # Test programs that start real etcd, PgBouncer and Postgres.
 BINARIES ?= integration agent
 
-.PHONY: help setup test test-all bench check dependencies unit build images integration quickack security acceptance faults \
+.PHONY: help setup test test-all bench production check dependencies unit build images integration quickack security acceptance faults \
   interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config
 
 help: ## show this list
@@ -62,6 +62,9 @@ faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="n
 
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
 	@docker/interruptions
+
+production: setup ## measure failovers with delay, many databases or much load; ROWS="name …" N=10 OLD=commit CLUSTER=patroni
+	@docker/production $(ROWS)
 
 onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded|archived
 	@docker/onboarding $(or $(LAYOUT),debian)

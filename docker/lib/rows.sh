@@ -70,6 +70,7 @@ SELECT format('CREATE DATABASE %s OWNER app STRATEGY file_copy', name) FROM (SEL
  WHERE name NOT IN (SELECT datname FROM pg_database) \gexec
 SQL
   in_node app01 sh -ec 'cd /etc/pgbouncer; ! grep -q ^tenant pgbouncer.ini.template || exit 0
+    printf "[Service]\nLimitNOFILE=4096\n" | systemctl edit --quiet --stdin pgbouncer; systemctl restart pgbouncer
     sed -i "/^\[databases\]/a {% for n in range(1, 121) %}\ntenant{{ n }} = host={{ host }} port=5432 pool_size=4\n{% endfor %}" pgbouncer.ini.template'
   eventually in_node app01 env PGPASSWORD=app psql -h 127.0.0.1 -p 6432 -U app -c '' tenant120
 }

@@ -161,6 +161,8 @@ def benchmarks() -> list[Part]:
     switches = f"{upgrade} WHAT=switches"
     return [
         Part("failovers", "docker/bench"),
+        Part("production-pacemaker", "make production PROFILE=release", 120),
+        Part("production-patroni", "make production PROFILE=release CLUSTER=patroni", 120),
         Part("waits-pacemaker", "make applications N=10 PROFILE=release"),
         Part(
             "waits-plain",
