@@ -29,7 +29,7 @@ use crate::{
     postgres::control_data::ControlData,
     promotion::eligibility::standbys_go_ahead,
     rejoin::{data, demoted},
-    replication::standby,
+    replication::{candidate::second_copy, standby},
     server::{
         shutdown,
         unfinished::{self, Unfinished},
@@ -155,11 +155,10 @@ async fn continue_as_standby(
 /// Whether this is a planned move after which commits need not wait for this node, because a third one follows the target.
 fn can_return_later(agent: &Agent, cib: &Cib, candidates: &[&Node]) -> bool {
     let names = agent.names();
-    let [target] = candidates else { return false };
-    let follows = |it: &Node| {
-        it.name != target.name && it.online && it.data_status(names) == Some(DataStatus::Potential)
-    };
-    target.is_target(names) && cib.nodes.values().any(follows)
+    let ([target], Some(own)) = (candidates, cib.node(&agent.node)) else { return false };
+    agent.parameters.mode == ReplicationMode::Sync
+        && target.is_target(names)
+        && second_copy(cib, &target.name, own, names).is_some()
 }
 
 fn demoted(agent: &Agent) -> OcfCode {

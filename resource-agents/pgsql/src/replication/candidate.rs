@@ -49,7 +49,12 @@ pub(crate) fn first_sync_name(view: View<'_>) -> SyncName {
 
 /// The standby that commits wait for once `own` has replaced `primary`. `None` if `own` is not the candidate, or if there
 /// is no other standby.
-fn second_copy<'a>(cib: &'a Cib, own: &str, primary: &Node, names: &Names) -> Option<&'a Node> {
+pub(crate) fn second_copy<'a>(
+    cib: &'a Cib,
+    own: &str,
+    primary: &Node,
+    names: &Names,
+) -> Option<&'a Node> {
     candidate(cib, primary, names).filter(|candidate| candidate.name == own)?;
     let may_take_over = |node: &&Node| {
         let streams =
