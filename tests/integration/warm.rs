@@ -70,3 +70,21 @@ async fn a_function_that_only_has_the_name_or_the_place_of_the_real_one_is_not_c
     .await;
     assert_eq!(warm(&primary, &standby).await, 0);
 }
+
+#[tokio::test]
+async fn an_owner_cannot_swap_the_schema_between_the_test_of_a_function_and_its_call() {
+    let [(primary, shop), _standby] = start().await;
+    let swap = "
+        BEGIN; ALTER SCHEMA tools RENAME TO real; CREATE SCHEMA tools;
+        CREATE FUNCTION tools.pg_buffercache_pages() RETURNS SETOF record LANGUAGE sql AS $$
+            SELECT 1, 7::oid, 7::oid, 7::oid, 0::int2, 0::int8, false, 5::int2, 0 $$";
+    shop.batch_execute(swap).await.unwrap();
+    let files = async || {
+        let hot = Observer::new(primary.options()).hot_pages(hang_limit()).await.unwrap();
+        Vec::from_iter(hot.into_iter().flat_map(|it| it.files).map(|it| it.node))
+    };
+    assert_eq!(files().await, [0; 0], "it does not wait for the owner");
+    shop.batch_execute("COMMIT").await.unwrap();
+    let files = files().await;
+    assert!(!files.is_empty() && !files.contains(&7), "{files:?}");
+}

@@ -4,7 +4,7 @@
 //! another function in their place. So each must be the extension's own C function, and cannot be replaced between that test
 //! and its call.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
@@ -16,8 +16,10 @@ use crate::{
 };
 
 /// The function `$2` of the extension `$1`, if that is the code of its library and only a superuser can change it.
+///
+/// The name comes from the row of the schema, which can be locked. A cast would take it from a cache.
 const MEMBER: &str = "
-    SELECT p.oid::bigint, p.oid::regproc::text AS name
+    SELECT p.oid::bigint, format('%I.%I', n.nspname, p.proname) AS name
       FROM pg_extension e
       JOIN pg_depend d ON (d.refclassid, d.refobjid, d.deptype) = ('pg_extension'::regclass, e.oid, 'e')
       JOIN pg_proc p ON (d.classid, d.objid) = ('pg_proc'::regclass, p.oid)
@@ -55,6 +57,8 @@ const RELATIONS: &str = "
 
 /// In how many databases `pg_buffercache` is looked for. It shows the buffers of all of them.
 const SEARCHED: usize = 10;
+/// `pg_buffercache` lists about so many buffers in a second, and needs memory for all. A list that would be late is not begun.
+const BUFFERS_PER_SECOND: u128 = 500_000;
 /// One call reads no more pages, because the replay of WAL may have to wait for it.
 const PAGES_OF_A_CALL: u32 = 1_024;
 /// The names of the forks, by their number.
@@ -95,7 +99,8 @@ impl Postgres {
         databases.sort_by_key(|it| (it.name != self.options.database, !in_use.contains(&it.oid)));
         let search = async {
             for database in databases.iter().take(SEARCHED) {
-                if let Ok(Some(files)) = self.hot_files(&database.name, limit).await {
+                let left = until.saturating_duration_since(Instant::now());
+                if let Ok(Some(files)) = self.hot_files(&database.name, left).await {
                     return files;
                 }
             }
@@ -112,7 +117,8 @@ impl Postgres {
         Ok(all)
     }
 
-    /// The hot files of all databases, each with the OID of its own. `None` if this `database` lacks `pg_buffercache`.
+    /// The hot files of all databases, each with the OID of its own. `None` if this `database` lacks `pg_buffercache`, or
+    /// if the `limit` is too short for it.
     async fn hot_files(
         &self,
         database: &str,
@@ -122,7 +128,11 @@ impl Postgres {
         let client = self.connect_to(database, limit).await?;
         // The lock keeps the owner from giving the name of the schema to another one. The session's end releases it.
         client.batch_execute("BEGIN").await.map_err(failed)?;
-        let locked = format!("{MEMBER} FOR SHARE OF n");
+        let buffers = limit.as_millis() * BUFFERS_PER_SECOND / 1_000;
+        let locked = format!(
+            "{MEMBER} AND (SELECT setting::bigint FROM pg_settings WHERE name = 'shared_buffers') <= {buffers}
+             FOR SHARE OF n NOWAIT"
+        );
         let Some(Member { name, .. }) =
             member(&client, &locked, ["pg_buffercache", "pg_buffercache_pages"]).await?
         else {
@@ -140,17 +150,36 @@ impl Postgres {
     /// Logs in to each of the `hot` databases, which leaves files that make the next login shorter. Reads their pages where
     /// they have `pg_prewarm`. Stops after `limit`, and returns how many pages it has read.
     pub async fn warm(&self, hot: &[HotDatabase], limit: Duration) -> Result<u64, PostgresError> {
-        let (until, databases, mut pages) = (Instant::now() + limit, self.databases().await?, 0);
+        let (begun, databases, mut pages) = (Instant::now(), self.databases().await?, 0);
+        let find = |oid: u32| databases.iter().find(|it| it.oid == oid);
+        let hot = Vec::from_iter(hot.iter().filter_map(|it| Some((find(it.oid)?, &it.files))));
+        // The logins come first, because their catalogs would take the place of hotter pages.
+        let mut lacking = HashSet::new();
+        let log_in = async {
+            for (database, _) in &hot {
+                if self.prewarm_in(database).await.is_none() {
+                    lacking.insert(database.oid);
+                }
+            }
+        };
+        let _ = timeout_at(begun + limit / 2, log_in).await;
         let read = async {
-            for HotDatabase { oid, files } in hot {
-                if let Some(database) = databases.iter().find(|it| it.oid == *oid) {
+            for (database, files) in &hot {
+                if !files.is_empty() && !lacking.contains(&database.oid) {
                     // The other databases may work.
                     let _ = self.warm_database(database, files, &mut pages).await;
                 }
             }
         };
-        let _ = timeout_at(until, read).await;
+        let _ = timeout_at(begun + limit, read).await;
         Ok(pages)
+    }
+
+    /// A session in the `database`, and its function `pg_prewarm`, if it has that.
+    async fn prewarm_in(&self, database: &Database) -> Option<(Client, Member)> {
+        let client = self.connect_to(&database.name, self.options.query_timeout).await.ok()?;
+        let prewarm = member(&client, MEMBER, ["pg_prewarm", "pg_prewarm"]).await.ok()??;
+        Some((client, prewarm))
     }
 
     /// Reads these `files` of one `database`, and adds their number to `pages`.
@@ -160,9 +189,8 @@ impl Postgres {
         files: &[HotFile],
         pages: &mut u64,
     ) -> Option<()> {
-        let limit = self.options.query_timeout;
-        let client = self.connect_to(&database.name, limit).await.ok()?;
-        let prewarm = member(&client, MEMBER, ["pg_prewarm", "pg_prewarm"]).await.ok()??;
+        let (limit, (client, prewarm)) =
+            (self.options.query_timeout, self.prewarm_in(database).await?);
         let (tablespaces, nodes): (Vec<u32>, Vec<u32>) =
             files.iter().map(|it| (it.tablespace, it.node)).unzip();
         let rows = client
