@@ -50,12 +50,16 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_one_is_a
         sql.batch_execute(&format!("CREATE DATABASE {name} STRATEGY file_copy")).await.expect(name);
         connect(server.port, name).await.expect(name).batch_execute(content).await.expect(name);
     };
-    for number in 10..22 {
-        create(&format!("tenant{number}"), "").await;
+    for number in 0..50 {
+        sql.batch_execute(&format!("CREATE DATABASE tenant{number} STRATEGY file_copy"))
+            .await
+            .expect("made");
     }
-    create("zebra", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
+    create("zebra", "CREATE UNLOGGED TABLE seen (n int)").await;
     let asked = Postgres::new(server.options());
     asked.learn_due_catalogs().await.expect("learnt");
+    let zebra = connect(server.port, "zebra").await.expect("connected");
+    zebra.batch_execute("INSERT INTO seen VALUES (1)").await.expect("inserted");
     create("zoo", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
     // Any session there would fail, and count as a database that has not passed.
     let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname LIKE 'tenant%'";
@@ -67,5 +71,5 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_one_is_a
     assert_eq!(asked.missing_files().await.expect("an answer").unasked, 0);
     assert_eq!(asked.collations().await.expect("an answer").unasked, 0);
     let unlearnt = Postgres::new(server.options()).unlogged_tables().await.expect("an answer");
-    assert_eq!(unlearnt.unasked, 12);
+    assert_eq!(unlearnt.unasked, 50);
 }

@@ -12,10 +12,13 @@ use std::{
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use crate::observer::{Postgres, PostgresError, databases::Database, row};
+use crate::{
+    observer::{Postgres, PostgresError, databases::Database, row},
+    session::SessionError,
+};
 
 /// With so few databases, each check looks into all of them.
-const FEW: usize = 10;
+const FEW: usize = 50;
 /// Interval between two looks for new databases.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A database is looked at again after this long, and counts as unknown after twice as long.
@@ -23,16 +26,15 @@ const RENEWED: Duration = Duration::from_secs(600);
 /// How many known databases are looked at again in one poll, as a share of all: together in half of [`RENEWED`].
 const RENEWAL_POLLS: usize = 60;
 
-/// Unlogged tables count if they are not empty. A standby does not know that, so there all count.
+/// An unlogged table can be filled at any moment, so a database that has one is like no other.
 const KINDS: &str = "
     SELECT (SELECT hashtextextended(concat(array_agg(DISTINCT probin ORDER BY probin)), 0) FROM pg_proc WHERE probin IS NOT NULL)
            || ' ' || (SELECT hashtextextended(concat(array_agg(extname || extversion ORDER BY extname)), 0) FROM pg_extension) AS files,
            (SELECT hashtextextended(concat(array_agg(concat(collprovider, collname) ORDER BY collname)), 0)::text
               FROM pg_collation WHERE oid IN (SELECT unnest(indcollation) FROM pg_index))
            AS collations,
-           (SELECT hashtextextended(concat(array_agg(relname ORDER BY relname)), 0)::text FROM pg_class
-             WHERE relpersistence = 'u' AND relkind IN ('r', 'S')
-               AND (pg_is_in_recovery() OR (pg_stat_file(pg_relation_filepath(oid), true)).size > 0)) AS unlogged";
+           CASE WHEN EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u') THEN current_database()::text ELSE '' END
+           AS unlogged";
 
 /// For each question a text that is equal in databases which give the same answer.
 #[derive(Debug, Clone, Deserialize)]
@@ -92,6 +94,8 @@ impl Postgres {
         for database in self.catalogs.due(databases) {
             let client = match self.connect_to(&database.name, self.options.query_timeout).await {
                 Err(PostgresError::Connect(error)) if error.is_about_database() => None,
+                // A database that is being copied lets the session wait, also after its client has left.
+                Err(PostgresError::Connect(SessionError::TimedOut { .. })) => None,
                 client => Some(client?),
             };
             let look = async {

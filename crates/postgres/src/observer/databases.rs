@@ -93,7 +93,7 @@ impl Postgres {
         let (Question { what, sql, meaning, .. }, limit) = (question, self.options.query_timeout);
         let late = || {
             format!(
-                "it was not reached within {limit:?}; supervise needs about a minute to learn a thousand new databases"
+                "it was not reached within {limit:?}; new databases and those with unlogged tables each need a session"
             )
         };
         if Instant::now() >= until {
