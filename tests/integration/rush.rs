@@ -61,10 +61,10 @@ async fn a_slow_login_after_a_pause_is_no_error_and_its_wait_is_reported() {
     pauser.resume(&claim()).await.unwrap();
     has_limit(&pgbouncer, NEVER).await;
 
-    // The proxy renders its files again as soon as the standbys have followed.
+    // A RELOAD would bring back the value of the file.
     let mut processes = vec![Process::new(pgbouncer.console())];
     processes[0].pause = pauser.status();
-    follow(&mut processes, Expected::new(), Change::Files).await.remove(0).unwrap();
+    follow(&mut processes, Expected::new(), Change::Primary).await.remove(0).unwrap();
     sleep(OWN + Duration::from_secs(1)).await;
     let late = tokio::spawn(async move { value(&late, "SELECT 2").await });
     clients_wait(&pgbouncer, 2).await;
@@ -96,10 +96,20 @@ async fn a_client_that_gives_up_while_it_is_held_is_counted() {
 async fn the_next_process_restores_a_limit_that_a_killed_one_had_raised() {
     let (_postgres, _wire, pgbouncer) = start().await;
     pgbouncer.session().await.limit_logins(NEVER).await.unwrap();
-    let (file, own) = (pgbouncer.dir().join("held.limits"), [(pgbouncer.socket(), OWN)]);
+    let (file, own) = (pgbouncer.dir().join("held.limits"), [(pgbouncer.socket(), (OWN, NEVER))]);
     fs::write(&file, serde_json::to_string(&std::collections::BTreeMap::from(own)).unwrap())
         .unwrap();
     let _pauser = pauser(&pgbouncer);
     has_limit(&pgbouncer, OWN).await;
-    assert!(!file.exists());
+    eventually("the file is gone", async || !file.exists()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_pause_that_has_expired_a_silent_server_is_noticed_as_soon_as_ever() {
+    let (_postgres, wire, pgbouncer) = start().await;
+    let (pauser, client) = (pauser(&pgbouncer), connect(pgbouncer.port, "app").await.unwrap());
+    pauser.pause(&claim(), OWN - Duration::from_secs(1), OWN).await.unwrap();
+    wire.cut(true);
+    tokio::spawn(async move { client.simple_query("SELECT 1").await });
+    eventually("the login fails", async || pgbouncer.log().contains("connect timeout")).await;
 }

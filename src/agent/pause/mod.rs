@@ -155,6 +155,8 @@ struct Inner {
     status: watch::Sender<PauseStatus>,
     served: watch::Sender<rush::Served>,
     replaced: Mutex<rush::Replaced>,
+    /// The last hold has ended without a primary, as far as this process knows.
+    is_in_vain: AtomicBool,
     log: Logger,
 }
 
@@ -172,6 +174,7 @@ impl Pauser {
             status: watch::Sender::default(),
             served: watch::Sender::default(),
             replaced: Mutex::default(),
+            is_in_vain: AtomicBool::new(false),
             log,
         });
         tokio::spawn(expiry::run(Arc::clone(&inner)));

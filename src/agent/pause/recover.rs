@@ -92,6 +92,8 @@ impl Pauser {
         let inner = &self.0;
         inner.resumes.send_modify(|count| *count += 1);
         let _turn = inner.turn.lock().await;
+        inner.is_in_vain.store(true, std::sync::atomic::Ordering::Relaxed);
+        inner.restore_limits().await;
         let fenced = inner.fenced();
         if !inner.book().is_held() && inner.book().databases.len() == fenced.len() {
             return;

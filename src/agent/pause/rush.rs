@@ -7,24 +7,18 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use futures_util::future::join_all;
 use pgcm_system::{files, span::millis};
 use slog::info;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     agent::pause::{Inner, PauseStatus, Pauser},
-    pgbouncer::{
-        Console, ConsoleError, Session,
-        tally::{Tally, are_served},
-    },
+    pgbouncer::{Console, ConsoleError, Session, shown::Pool, tally::Tally},
     rpc::pb,
 };
 
@@ -33,6 +27,8 @@ const HELD_INTERVAL: Duration = Duration::from_millis(200);
 /// The same after the resume, at least. It is also [`RESTS`] times as long as a look takes, which PgBouncer pays for too.
 const INTERVAL: Duration = Duration::from_millis(10);
 const RESTS: u32 = 8;
+/// Interval between two tries to give a PgBouncer its own limit back.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the clients of the last attempt that held them went through.
 #[derive(Debug, Default)]
@@ -42,23 +38,32 @@ pub(super) struct Served {
     unserved: u64,
     /// How many PgBouncer processes have yet to serve their clients.
     pending: usize,
+    /// A PgBouncer has stopped answering, so the numbers may be far too low.
+    is_incomplete: bool,
 }
 
-/// The values of `server_connect_timeout` that pgcm has replaced, by the socket of the console.
-pub(super) type Replaced = BTreeMap<PathBuf, Duration>;
+/// By the socket of a console: its own `server_connect_timeout`, and the value that pgcm has put in its place.
+pub(super) type Replaced = BTreeMap<PathBuf, (Duration, Duration)>;
 
 impl Pauser {
     /// What the clients that this `attempt` has held went through, once they are served or `limit` is over. `None` if this
-    /// process has not held them.
+    /// process does not know that.
     pub async fn served(&self, attempt: &str, limit: Duration) -> Option<pb::ServedResponse> {
         let mut served = self.0.served.subscribe();
         let _ = timeout(limit, served.wait_for(|it| it.pending == 0)).await;
         let served = served.borrow();
-        (served.attempt.as_deref() == Some(attempt)).then(|| pb::ServedResponse {
-            longest_wait_ms: millis(served.longest_wait),
-            unserved: served.unserved,
-            is_pending: served.pending > 0,
+        (served.attempt.as_deref() == Some(attempt) && !served.is_incomplete).then(|| {
+            pb::ServedResponse {
+                longest_wait_ms: millis(served.longest_wait),
+                unserved: served.unserved,
+                is_pending: served.pending > 0,
+            }
         })
+    }
+
+    /// Call this before clients are resumed although there is no primary. Their logins then fail as soon as on any day.
+    pub fn give_up_primary(&self) {
+        self.0.is_in_vain.store(true, Relaxed);
     }
 }
 
@@ -66,16 +71,35 @@ fn is_held(status: &PauseStatus) -> bool {
     status.paused || status.in_outage
 }
 
+fn log_in(pools: &[Pool]) -> bool {
+    pools.iter().any(|it| it.logins > 0)
+}
+
+/// Shows the `tally` of the pause that has `begun` what the pools do now, and returns them.
+async fn look(
+    session: &Session,
+    tally: &mut Tally,
+    begun: Instant,
+) -> Result<Vec<Pool>, ConsoleError> {
+    let pools = session.pools().await?;
+    tally.see(&pools, session.transactions().await?, begun.elapsed());
+    Ok(pools)
+}
+
 /// Follows the clients of each pause and each outage, for as long as the process runs.
 pub(super) async fn run(inner: Arc<Inner>) {
     let (mut status, consoles) = (inner.status.subscribe(), &inner.options.consoles);
     *inner.replaced.lock() =
         inner.limits_file().as_deref().and_then(files::recall).unwrap_or_default();
-    join_all(consoles.iter().map(|it| inner.restore_limit(it))).await;
     loop {
+        // A new pause keeps the limits as they are.
+        while !is_held(&status.borrow()) && !inner.restore_limits().await {
+            let _ = timeout(RESTORE_INTERVAL, status.wait_for(is_held)).await;
+        }
         let Ok(attempt) = status.wait_for(is_held).await.map(|it| it.attempt.clone()) else {
             return;
         };
+        inner.is_in_vain.store(false, Relaxed);
         inner.served.send_modify(|served| {
             if served.attempt != attempt {
                 *served = Served { attempt, ..Served::default() };
@@ -89,55 +113,58 @@ pub(super) async fn run(inner: Arc<Inner>) {
 impl Inner {
     /// Follows the clients of one PgBouncer from their pause until its pools have logged in again.
     async fn follow_clients(&self, console: &Console) {
-        let (mut status, mut tally) = (self.status.subscribe(), Tally::default());
-        // A PgBouncer that does not answer has no more to tell, and the resume reports it.
-        let resumed = self.until_served(console, &mut status, &mut tally).await;
-        self.served.send_modify(|served| {
-            served.longest_wait = served.longest_wait.max(tally.longest_wait);
-            served.unserved += tally.unserved;
-            served.pending -= 1;
-        });
-        match resumed {
-            Ok((session, end)) => {
-                while Instant::now() < end
-                    && !is_held(&status.borrow())
-                    && session.pools().await.is_ok_and(|pools| pools.iter().any(|it| it.logins > 0))
-                {
-                    sleep(HELD_INTERVAL).await;
-                }
-            }
-            Err(_) => drop(status.wait_for(|it| !is_held(it)).await),
-        }
-        self.restore_limit(console).await;
-    }
-
-    /// Counts in `tally` until the held clients are served. Returns the session, and when the time for their logins is over.
-    async fn until_served(
-        &self,
-        console: &Console,
-        status: &mut watch::Receiver<PauseStatus>,
-        tally: &mut Tally,
-    ) -> Result<(Session, Instant), ConsoleError> {
+        let (mut status, mut tally, begun) =
+            (self.status.subscribe(), Tally::default(), Instant::now());
         // The pause needs the console first.
         while timeout(HELD_INTERVAL, status.wait_for(|it| !is_held(it))).await.is_err() {
             // A session that stays open would keep PgBouncer from shutting down.
-            tally.see(&console.connect().await?.pools().await?);
+            if let Ok(session) = console.connect().await {
+                let _ = look(&session, &mut tally, begun).await;
+            }
         }
-        let (resumed, session) = (Instant::now(), console.connect().await?);
-        let (end, mut is_raised) = (resumed + self.options.adopt_ceiling, false);
+        let resumed = Instant::now();
+        if self.is_in_vain.load(Relaxed) {
+            self.restore_limits().await;
+        }
+        let goes_on =
+            || resumed.elapsed() < self.options.adopt_ceiling && !is_held(&status.borrow());
+        let session = loop {
+            // A PgBouncer is slowest just when many clients return.
+            match self.until_served(console, &mut tally, [begun, resumed], goes_on).await {
+                Err(_) if goes_on() => sleep(HELD_INTERVAL).await,
+                session => break session.ok(),
+            }
+        };
+        self.served.send_modify(|served| {
+            served.longest_wait = served.longest_wait.max(tally.longest_wait);
+            served.unserved += tally.unserved;
+            served.is_incomplete |= session.is_none();
+            served.pending -= 1;
+        });
+        let Some(session) = session else { return };
+        while goes_on() && session.pools().await.is_ok_and(|pools| log_in(&pools)) {
+            sleep(HELD_INTERVAL).await;
+        }
+    }
+
+    /// Counts in `tally` while it `goes_on`, until the clients are served that were held from `begun` until `resumed`.
+    async fn until_served(
+        &self,
+        console: &Console,
+        tally: &mut Tally,
+        [begun, resumed]: [Instant; 2],
+        goes_on: impl Fn() -> bool,
+    ) -> Result<Session, ConsoleError> {
+        let (session, mut needs_time) = (console.connect().await?, !self.is_in_vain.load(Relaxed));
         loop {
             let asked = Instant::now();
-            let pools = session.pools().await?;
-            tally.see(&pools);
+            let pools = look(&session, tally, begun).await?;
             let rest = INTERVAL.max(RESTS * asked.elapsed()).min(HELD_INTERVAL);
-            if pools.iter().any(|it| it.logins > 0) && !std::mem::replace(&mut is_raised, true) {
+            if log_in(&pools) && std::mem::take(&mut needs_time) {
                 self.raise_limit(console.socket(), &session).await?;
             }
-            if are_served(&pools, resumed.elapsed())
-                || Instant::now() >= end
-                || is_held(&status.borrow())
-            {
-                return Ok((session, end));
+            if tally.are_served(&pools, resumed.elapsed()) || !goes_on() {
+                return Ok(session);
             }
             sleep(rest).await;
         }
@@ -149,30 +176,34 @@ impl Inner {
         let Some(own) = session.login_limit().await?.filter(|it| *it < limit) else {
             return Ok(());
         };
-        self.note_replaced(|all| _ = all.insert(socket.to_owned(), own));
+        self.note_replaced(|all| _ = all.insert(socket.to_owned(), (own, limit)));
+        self.status.send_modify(|status| _ = status.login_limits.insert(socket.to_owned(), limit));
         info!(self.log, "logins to Postgres may take longer until the pools are open again";
             "event" => "pause.logins.extend", "own_ms" => millis(own), "limit_ms" => millis(limit));
         session.limit_logins(limit).await
     }
 
-    /// Gives a PgBouncer its own limit back. If that fails, its next RELOAD does it.
-    async fn restore_limit(&self, console: &Console) {
-        let Some(own) = self.replaced.lock().get(console.socket()).copied() else { return };
-        self.note_replaced(|all| _ = all.remove(console.socket()));
-        if let Ok(session) = console.connect().await
-            && session.login_limit().await.is_ok_and(|it| it == Some(self.options.adopt_ceiling))
-        {
-            let _ = session.limit_logins(own).await;
-        }
+    /// Gives each PgBouncer its own limit back, unless it has got yet another one. Returns whether all have answered.
+    pub(super) async fn restore_limits(&self) -> bool {
+        self.status.send_if_modified(|status| !std::mem::take(&mut status.login_limits).is_empty());
+        let restored = self.options.consoles.iter().map(|console| async move {
+            let replaced = self.replaced.lock().get(console.socket()).copied();
+            if let Some((own, raised)) = replaced {
+                let session = console.connect().await?;
+                if session.login_limit().await? == Some(raised) {
+                    session.limit_logins(own).await?;
+                }
+                self.note_replaced(|all| _ = all.remove(console.socket()));
+            }
+            Ok::<_, ConsoleError>(())
+        });
+        join_all(restored).await.iter().all(Result::is_ok)
     }
 
-    /// Applies a `change` to the replaced limits, and tells the render loop and the next process.
+    /// Applies a `change` to the replaced limits, and tells the next process.
     fn note_replaced(&self, change: impl FnOnce(&mut Replaced)) {
         let mut all = self.replaced.lock();
         change(&mut all);
-        let raised =
-            all.keys().map(|socket| (socket.clone(), self.options.adopt_ceiling)).collect();
-        self.status.send_modify(|status| status.login_limits = raised);
         if let Some(file) = self.limits_file() {
             files::remember(&file, Some(&*all).filter(|it| !it.is_empty()));
         }

@@ -283,6 +283,9 @@ impl Outages {
             }
         };
         if !held.is_empty() {
+            if end == End::Limit {
+                self.pauser.give_up_primary();
+            }
             self.release(Cause::Outage(server.port())).await;
             let held_ms = millis(begun.elapsed());
             match end {
