@@ -1,6 +1,6 @@
 # The rows of `docker/production`. Each function row_NAME prepares the cluster, and changes the load if it needs another:
 # CLIENTS commit every PACE_MS, spread over DATABASES, next to a pgbench with the options PGBENCH.
-# shellcheck shell=bash disable=SC2034
+# shellcheck shell=bash disable=SC2034,SC2016
 
 rows=(playground lan rtt_2 rtt_20 tenants cache busy)
 booted=
@@ -9,7 +9,7 @@ is_delayed=
 # boot KIND [SHARED_BUFFERS]: boots a cluster, unless that one runs. All kinds but `playground` resemble production.
 boot() {
   [ "$booted" != "$*" ] || return 0
-  [ -z "$booted" ] && [ -n "${KEEP:-}" ] || ./start-cluster.sh down > /dev/null
+  if [ -n "$booted" ] || [ -z "${KEEP:-}" ]; then ./start-cluster.sh down > /dev/null; fi
   booted=$*
   if [ "$1" = playground ]; then ./start-cluster.sh up > /dev/null; return; fi
   PGCM_PRODUCTION=1 PGCM_SHARED_BUFFERS=$2 ./start-cluster.sh up > /dev/null

@@ -103,6 +103,9 @@ pub trait LateSyncStandby: Send + Sync {
     /// For how many standbys commits are meant to wait.
     fn standbys_to_await(&self) -> usize;
 
+    /// Whether commits go on waiting for a standby that does not come. Otherwise the manager may let them end alone.
+    fn is_strict(&self) -> bool;
+
     /// Whether commits wait for a standby only until this move has ended.
     fn is_synchronous_for_now(&self) -> bool;
 }

@@ -40,6 +40,7 @@ mod tests {
         let finding = pb::Finding { check: evil(), severity: 0, message: evil(), remedy: evil() };
         let check = pb::CheckResponse {
             findings: vec![finding],
+            costs: Some(pb::Costs { idle_reason: evil(), ..pb::Costs::default() }),
             failover_slots: vec![evil()],
             collations: vec![evil()],
             secrets: vec![evil()],
@@ -66,6 +67,7 @@ mod tests {
         };
         let prepared = pb::PrepareResponse {
             checkpoint_ms: 0,
+            knows_final: true,
             terminated: vec![ended.clone()],
             failure: evil(),
         };
@@ -76,7 +78,7 @@ mod tests {
         let answers = printable((health, check, ended, moved, prepared)).expect("valid");
         // Debug output shows every field, and doubles each backslash.
         let all = format!("{answers:?}");
-        assert_eq!(all.matches("all is well").count(), 44, "{all}");
-        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 44, "{all}");
+        assert_eq!(all.matches("all is well").count(), 45, "{all}");
+        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 45, "{all}");
     }
 }

@@ -7,6 +7,7 @@ use pgcm_system::poll::Poller;
 
 use crate::{
     agent::mover::{MoveError, Mover},
+    manager::LateSyncStandby,
     rpc::pb,
 };
 
@@ -32,7 +33,8 @@ impl Mover<Postgres> {
         let (poller, mut waited) = (Poller::new(limit, POLL_INTERVAL), false);
         loop {
             let commits = self.postgres.commits().await?;
-            let is_enough = commits.complete() || request.demanded;
+            let is_enough = commits.complete()
+                || (request.demanded && late.is_some_and(LateSyncStandby::is_strict));
             if is_enough && commits.needed.unsigned_abs() >= wanted as u64 {
                 return Ok(pb::CommitsResponse { waited, is_pending: !commits.complete() });
             }

@@ -88,8 +88,8 @@ impl Mover<Postgres> {
                 return self.catch_up(limit, &ended).await.map(|()| Duration::ZERO);
             }
             let took = self.checkpoints(limit).await?;
-            if let Some(target) = target {
-                self.begin_segment(target, limit.saturating_sub(begun.elapsed())).await?;
+            if target.is_some() {
+                self.begin_segment(limit.saturating_sub(begun.elapsed())).await?;
             }
             Ok(took)
         };
@@ -97,12 +97,15 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Begins a new WAL segment if that helps, and waits a moment until `target` has replayed everything before it.
-    async fn begin_segment(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
-        self.postgres.begin_segment().await?;
+    /// Begins a new WAL segment if that helps, and waits a moment until the standbys have replayed everything before it.
+    /// The shutdown would wait for each of them.
+    async fn begin_segment(&self, limit: Duration) -> Result<(), MoveError> {
+        if !self.postgres.begin_segment().await? {
+            return Ok(());
+        }
         let facts = self.postgres.facts().await?;
         let poller = Poller::new(limit.min(COMPLETE_WITHIN), COMPLETE_POLL_INTERVAL);
-        if let Some(standby) = facts.standbys.iter().find(|it| it.name == target) {
+        for standby in &facts.standbys {
             // The move itself judges a target that is behind.
             let _ = until_complete(&*self.postgres, standby, facts.written, poller).await;
         }

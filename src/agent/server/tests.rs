@@ -150,6 +150,7 @@ async fn bad_arguments_are_named_with_what_was_expected() {
     }
     let follow = |address: &str, timeout_ms| pb::FollowRequest {
         cluster: String::new(),
+        resumes: false,
         attempt: attempt(5),
         address: address.to_owned(),
         timeout_ms,

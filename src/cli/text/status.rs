@@ -129,7 +129,12 @@ fn last(status: &Status) -> Vec<String> {
         let mut text = format!("failover{moved}, {when}, by {}: {result}", last.holder);
         text.extend(last.step.iter().map(|name| format!(" at step {}", step(name))));
         text.extend(last.reason.iter().map(|reason| format!(": {reason}")));
-        text.extend(change.clients_held_ms.map(|ms| format!("; clients waited {}", span(ms))));
+        text.extend(
+            change
+                .clients_waited_ms
+                .or(change.clients_held_ms)
+                .map(|ms| format!("; clients waited {}", span(ms))),
+        );
         lines.push(text);
     }
     lines

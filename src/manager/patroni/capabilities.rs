@@ -144,6 +144,10 @@ impl LateSyncStandby for PatroniManager {
         self.dynamic.lock().wanted_standbys()
     }
 
+    fn is_strict(&self) -> bool {
+        self.dynamic.lock().is_strict()
+    }
+
     fn is_synchronous_for_now(&self) -> bool {
         self.dynamic.lock().before_mode.is_some()
     }

@@ -28,8 +28,8 @@ use crate::{
     store::Store,
 };
 
-/// Limit for the stop itself. Patroni's `primary_stop_timeout` begins only after it.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// Limit for the stop itself. Only after it can Patroni release its lock while an archiver still works.
+const STOP_LIMIT: Duration = Duration::from_millis(1500);
 /// Limit for the decision whether to stop Postgres.
 const DECISION_LIMIT: Duration = Duration::from_millis(200);
 /// Limit for finding out whether somebody has asked for a stop. A stop after a failure can be delayed by this much.

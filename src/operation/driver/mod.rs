@@ -33,7 +33,9 @@ use crate::{
 
 /// How often an operation may begin again because what its checks saw is no longer true.
 const RENEWALS: u32 = 3;
-/// How long an operation that has stopped waits to hear that its clients are served.
+/// How long an operation waits at its end to hear that its clients are served. It reports the wait until then.
+const SERVED_WITHIN: Duration = Duration::from_secs(10);
+/// How long an operation that has stopped waits for that.
 const SERVED_SOON: Duration = Duration::from_millis(500);
 /// The longest wait between two attempts.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
@@ -117,7 +119,7 @@ async fn attempt_once(context: &Context, table: &dyn Table) -> Report {
     steps.retain(|step| !run.options.dry_run || step.name == Stage::Checks.name());
     let mut outcome = pipeline::run(steps, &run, &*run.progress).await;
     if let Ok(held) = run.held() {
-        let limit = if outcome.stopped.is_none() { run.options.pause_expiry } else { SERVED_SOON };
+        let limit = if outcome.stopped.is_none() { SERVED_WITHIN } else { SERVED_SOON };
         held.await_served(&run, limit).await;
         run.add(held.errors());
     }

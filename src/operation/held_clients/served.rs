@@ -49,6 +49,8 @@ impl HeldClients {
         let served: Option<Vec<_>> = self.agents.iter().map(|it| it.asked().served).collect();
         let seen = served?.iter().map(|it| it.longest_wait_ms).max().filter(|it| *it > 0);
         let pooled = seen.map_or(ended - began, Duration::from_millis);
+        // A client that got an error has stopped waiting early.
+        let pooled = if self.unserved() > 0 { pooled.max(ended - began) } else { pooled };
         self.given_up().into_iter().chain([pooled]).chain(commits_at.map(|at| at - began)).max()
     }
 

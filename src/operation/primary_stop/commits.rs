@@ -46,7 +46,7 @@ impl PrimaryStop {
                 let (peer, left) = (agent.peer.clone(), limit.saturating_sub(begun.elapsed()));
                 let waited =
                     async move { peer.commits(copied, left).await.map(|_| Instant::now()) };
-                *self.standby.lock() = Some(tokio::spawn(waited));
+                *self.standby.lock().await = Some(tokio::spawn(waited));
             }
             Ok(_) => {}
             Err(error) => self.continue_alone(run, &error),
@@ -55,8 +55,12 @@ impl PrimaryStop {
 
     /// Waits for the standby that was still connecting when clients continued, for the rest of `synchronous-wait`.
     pub(super) async fn await_standby(&self, run: &Run) {
-        let Some(standby) = self.standby.lock().take() else { return };
-        match standby.await {
+        // If a signal cancels this wait, the undo continues it.
+        let mut standby = self.standby.lock().await;
+        let Some(task) = standby.as_mut() else { return };
+        let answer = task.await;
+        *standby = None;
+        match answer {
             Ok(Ok(at)) => run.facts.lock().commits_at = Some(at),
             Ok(Err(error)) => self.continue_alone(run, &error),
             Err(_) => {}

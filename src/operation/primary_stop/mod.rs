@@ -51,7 +51,7 @@ pub(super) struct PrimaryStop {
     /// Finds out when commits on the new primary could end, if they could not at once.
     commits: Mutex<Option<JoinHandle<Option<Instant>>>>,
     /// Waits for the synchronous standby of the new primary, if its commits do that in Postgres.
-    standby: Mutex<Option<commits::StandbyWait>>,
+    standby: tokio::sync::Mutex<Option<commits::StandbyWait>>,
 }
 
 impl PrimaryStop {

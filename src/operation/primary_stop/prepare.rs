@@ -40,7 +40,11 @@ pub(in crate::operation) async fn prepare(run: &Run) -> Result<(), StepError> {
     };
     let ((capable, left), ()) = tokio::try_join!(first, warmed)?;
     // One node has waited for the other, and the primary has become dirty again meanwhile.
-    ask(run, checked, capable, left.max(LEAST_FINAL), true).await.map(drop)
+    if let Err(error) = ask(run, checked, capable, left.max(LEAST_FINAL), true).await {
+        info!(run.log, "the last preparation has failed, so clients may wait longer";
+            "event" => "failover.prepare.late", "error" => error.reason);
+    }
+    Ok(())
 }
 
 /// Has these `agents` prepare their Postgres at the same time. Returns those that know a final preparation.

@@ -30,6 +30,7 @@ use crate::{
         absent::Absent, change_log::ChangeLog, leftover::Leftover, write::Keys,
     },
     manager::Promotions,
+    model::Attempt,
 };
 use pgcm_postgres::{
     facts::LocalFacts,
@@ -69,6 +70,8 @@ const LEAVING: Duration = Duration::from_millis(500);
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Interval between two queries to Postgres while clients wait for a promotion that nobody announces.
 const AWAITED_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval between two reads of etcd in that time, until the lock shows the move.
+const KEYS_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between two polls that urgent pokes from the cluster manager trigger.
 const HURRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval for asking a primary that is already published. It may have been demoted and promoted again.
@@ -176,14 +179,18 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut burst_ends = Instant::now();
         let mut look_due = Instant::now();
         let mut hurried_at: Option<Instant> = None;
-        let mut early_from = Instant::now();
+        let (mut early_from, mut keys_due) = (Instant::now(), Instant::now());
         while !stop.is_cancelled() {
             let is_due = is_due(look_due, burst_ends)
                 || (self.absent.is_anyone_expected() && Instant::now() >= look_due);
             if !self.is_awaited() {
                 self.early_keys = None;
-            } else if self.early_keys.is_none() {
-                self.early_keys = self.read().await.ok();
+            } else if self.early_keys.is_none() && Instant::now() >= keys_due {
+                // With the lock of an earlier step, the move would count as one that nobody has planned.
+                let is_moving =
+                    |it: &Keys| it.stored.holder.as_ref().is_some_and(Attempt::moves_the_primary);
+                self.early_keys = self.read().await.ok().filter(is_moving);
+                keys_due = Instant::now() + KEYS_INTERVAL;
             }
             let is_promoted =
                 !is_due && Instant::now() >= early_from && self.is_unpublished_primary().await;
@@ -288,7 +295,7 @@ impl<P: LocalPostgres> Publisher<P> {
 
     /// Polls the cluster manager, Postgres and etcd once, and publishes this node if it is the primary.
     ///
-    /// `keys` that were read earlier save a question to etcd. If they have changed since, the write fails.
+    /// `keys` that were read earlier save a question to etcd. If the published primary has changed since, the write fails.
     async fn round(&mut self, keys: Option<Keys>) {
         let begun = Instant::now();
         // Clients may be waiting for a new primary. It has no readers yet.
