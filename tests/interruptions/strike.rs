@@ -22,8 +22,9 @@ const IMPATIENCE: Duration = Duration::from_millis(100);
 const OUTLASTS: Duration = Duration::from_secs(1);
 /// How long a machine takes to restart what was killed on it.
 const RESTART: Duration = Duration::from_millis(300);
-/// What a coordinator may still ask without its lock: who is the primary, to resume clients, and how they fared.
-const HARMLESS: [&str; 7] = ["health", "check", "blockers", "settle", "follow", "resume", "served"];
+/// What a coordinator may still ask without its lock: to resume clients, and questions that change nothing.
+const HARMLESS: [&str; 8] =
+    ["health", "check", "blockers", "settle", "commits", "follow", "resume", "served"];
 
 /// Interrupts the failover that `snare` holds, and waits for its end. Returns its exit code and its report.
 pub(crate) async fn strike(
