@@ -8,7 +8,7 @@ use std::{
     future::pending,
     io,
     net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -283,11 +283,16 @@ impl Daemon {
 }
 
 fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
-    let held_file =
-        |socket: &PathBuf| exclusive::file(Path::new(exclusive::DIRECTORY), kind, socket, "held");
+    let file = |socket: &Path, ending| {
+        exclusive::file(Path::new(exclusive::DIRECTORY), kind, socket, ending)
+    };
+    let consoles = wiring::consoles(config).into_iter().map(|console| {
+        let overrides = file(console.socket(), "settings");
+        console.with_overrides(overrides)
+    });
     let options = PauserOptions {
-        held_file: config.pgbouncer.admin_sockets.first().map(held_file),
-        consoles: wiring::consoles(config),
+        held_file: config.pgbouncer.admin_sockets.first().map(|it| file(it, "held")),
+        consoles: consoles.collect(),
         login_limit: LOGIN_LIMIT,
         resume_limit: config.failover.resume_timeout.get(),
         adopt_ceiling: config.failover.pause_expiry.get(),

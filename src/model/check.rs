@@ -121,7 +121,7 @@ catalogue! {
     BlockedReplay "blocked-replay" Loss => Promotion,
     /// Warns 30 days before a certificate of pgcm expires, and 14 days before one of Postgres.
     Certificate "certificate",
-    /// Warns afterwards: clients left a PgBouncer without an answer during the pause, or before their pool had logged in again.
+    /// Warns afterwards: clients left a PgBouncer without an answer, or the pause ended a login of their pool.
     ClientErrors "client-errors",
     /// Refuses if a timeout of PgBouncer is below `pause-expiry`, and warns below twice that.
     ClientLimits "client-limits" Overridable,

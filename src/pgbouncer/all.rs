@@ -3,10 +3,14 @@
 use std::{
     collections::BTreeSet,
     path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-use futures_util::{TryFutureExt, future::join_all};
+use futures_util::{
+    TryFutureExt,
+    future::{join, join_all},
+};
 use tokio::time::timeout;
 
 use crate::pgbouncer::{
@@ -70,6 +74,8 @@ pub struct PauseOptions<'a> {
     pub login_limit: Option<Duration>,
     /// Databases whose session pools and replication clients may keep their connections. `*` stands for all.
     pub disconnectable: &'a [String],
+    /// Counts the logins that PAUSE has ended. One can begin between the last look and that command.
+    pub ended_logins: &'a AtomicU64,
 }
 
 /// Pauses every process and verifies it: no queries flow, and no server connection is in use.
@@ -103,9 +109,14 @@ async fn pause_one(
         }
         Ok(())
     };
+    let count_logins = asker.pools().map_ok(|pools| {
+        terms.ended_logins.fetch_add(pools.iter().map(|it| it.logins).sum(), Ordering::Relaxed)
+    });
+    // Both are sent at once, so that no login begins in between.
+    let pause = join(count_logins, asker.pause(left(end).ok_or_else(late)?));
     let answer = tokio::select! {
         biased;
-        answer = asker.pause(left(end).ok_or_else(late)?) => answer,
+        (_, answer) = pause => answer,
         shown = spared_only, if !terms.disconnectable.is_empty() => shown,
     };
     match answer {

@@ -5,11 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
     all::{LOGIN_STEP, late, logins_end},
+    shown::ShownDatabase,
 };
 use pgcm_system::poll::Poller;
 
@@ -34,18 +35,28 @@ pub fn is_addressable(database: &str) -> bool {
     (1..=LONGEST_ARGUMENT).contains(&argument(database).len())
 }
 
-/// Those of `names` that this process has and can pause, each with whether it is paused.
-pub async fn known(
+/// Those of `names` that this process has and can pause. Afterwards only those with a `min_pool_size` of their own have one,
+/// until [`Console::restore`].
+pub async fn prepare(
     console: &Console,
     names: &[String],
-) -> Result<Vec<(String, bool)>, ConsoleError> {
+) -> Result<Vec<ShownDatabase>, ConsoleError> {
     let session = match console.connect().await {
         // It is being restarted, and the others still have clients.
         Err(ConsoleError::NotThere { .. } | ConsoleError::ShuttingDown) => return Ok(Vec::new()),
         session => session?,
     };
-    let databases = session.databases().await?.into_iter().filter(|it| is_addressable(&it.name));
-    Ok(databases.filter(|it| names.contains(&it.name)).map(|it| (it.name, it.paused)).collect())
+    let known = async || {
+        let mut all = session.databases().await?;
+        all.retain(|it| is_addressable(&it.name) && names.contains(&it.name));
+        Ok(all)
+    };
+    let databases = known().await?;
+    if databases.iter().all(|it| it.min_pool_size == 0) {
+        return Ok(databases);
+    }
+    session.drop_minimum().await?;
+    known().await
 }
 
 /// Makes new queries of the databases `names` wait, and does not wait for their transactions. Their logins to Postgres may
@@ -171,10 +182,11 @@ pub async fn disconnect_all(console: &Console) -> Result<(), ConsoleError> {
 pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleError> {
     // A new process has no paused database.
     let Some(session) = console.connect_if_running().await? else { return Ok(()) };
-    let mut result = Ok(());
     // `SHOW DATABASES` cannot tell which are paused: an idle database of the entry `*` is missing there, and keeps its pause.
-    for name in names.iter().filter(|it| is_addressable(it)) {
-        match session.named("RESUME", name).await {
+    let asked = names.iter().filter(|it| is_addressable(it)).map(|it| session.named("RESUME", it));
+    let mut result = Ok(());
+    for answer in join_all(asked).await {
+        match answer {
             Ok(()) | Err(ConsoleError::NotPaused | ConsoleError::ShuttingDown) => {}
             Err(ConsoleError::Refused { message, .. }) if message.contains("no such database") => {}
             Err(error) => result = result.and(Err(error)),

@@ -10,6 +10,7 @@ pub mod exclusive;
 pub mod files;
 pub mod ini;
 pub mod login;
+pub mod overrides;
 pub mod retire;
 mod salt;
 pub mod sandbox;
@@ -23,6 +24,7 @@ pub mod version;
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -35,6 +37,7 @@ use crate::{
     config::password::Password,
     pgbouncer::{
         columns::Columns,
+        overrides::Overrides,
         shown::{CONSOLE, Flow},
     },
 };
@@ -52,6 +55,8 @@ pub struct Console {
     user: String,
     password: Option<Password>,
     limit: Duration,
+    /// Clones share them.
+    overrides: Arc<Overrides>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -83,12 +88,17 @@ pub enum ConsoleError {
 impl Console {
     /// `limit` is the maximum time to connect, and for each command without its own limit.
     pub fn new(socket: PathBuf, user: String, limit: Duration) -> Self {
-        Self { socket, user, password: None, limit }
+        Self { socket, user, password: None, limit, overrides: Arc::default() }
     }
 
     /// Logs in with `password`. A file is read for each login, so a new password needs no restart.
     pub fn with_password(self, password: Option<Password>) -> Self {
         Self { password, ..self }
+    }
+
+    /// Records in `file` which settings it replaces, and takes over those that an earlier process has left there.
+    pub fn with_overrides(self, file: PathBuf) -> Self {
+        Self { overrides: Arc::new(Overrides::recall(file)), ..self }
     }
 
     pub fn socket(&self) -> &Path {
@@ -134,7 +144,8 @@ impl Console {
         let mut driver = JoinSet::new();
         // The caller that waits for an answer gets the error.
         driver.spawn(async move { drop(connection.await) });
-        Ok(Session { client, pid, _driver: driver, limit: self.limit })
+        let (limit, overrides) = (self.limit, Arc::clone(&self.overrides));
+        Ok(Session { client, pid, _driver: driver, limit, overrides })
     }
 }
 
@@ -146,6 +157,7 @@ pub struct Session {
     /// Closes the socket when the session ends, even if a PAUSE is still unanswered.
     _driver: JoinSet<()>,
     limit: Duration,
+    overrides: Arc<Overrides>,
 }
 
 impl Session {
@@ -164,18 +176,6 @@ impl Session {
     /// [`ConsoleError::NotPaused`] if they already flow.
     pub async fn resume(&self) -> Result<(), ConsoleError> {
         self.run("RESUME").await.map(drop)
-    }
-
-    /// Makes PgBouncer read its configuration again. Some versions report success for a file that they cannot use, so
-    /// the caller must check the result.
-    pub async fn reload(&self) -> Result<(), ConsoleError> {
-        self.run("RELOAD").await.map(drop)
-    }
-
-    /// Changes `server_connect_timeout`, until the next RELOAD. Logins that have begun get the new limit too.
-    pub async fn limit_logins(&self, limit: Duration) -> Result<(), ConsoleError> {
-        let text = format!("SET {CONNECT_TIMEOUT} = '{}'", limit.as_secs_f64());
-        self.send("SET", &text, self.limit).await.map(drop)
     }
 
     /// Whether queries flow. A database that is paused by name does not count.

@@ -27,6 +27,7 @@ impl Session {
                 port: row.required(command, "port")?,
                 paused: row.number("paused").unwrap_or(0) != 0,
                 disabled: row.number("disabled").unwrap_or(0) != 0,
+                min_pool_size: row.number("min_pool_size").unwrap_or(0),
             })
         });
         let mut shown = shown.collect::<Result<Vec<_>, ConsoleError>>()?;

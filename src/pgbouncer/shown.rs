@@ -29,6 +29,8 @@ pub struct ShownDatabase {
     pub paused: bool,
     /// New clients are refused.
     pub disabled: bool,
+    /// Its own, or else the general one.
+    pub min_pool_size: u64,
 }
 
 /// Returns a sentence if a database is not where it is `wanted`. There, [`UNNAMED`] stands for all databases without an
@@ -212,7 +214,7 @@ mod tests {
 
     fn shown(name: &str, host: &str) -> ShownDatabase {
         let (name, host, port) = (name.to_owned(), Some(host.to_owned()), "5432".to_owned());
-        ShownDatabase { name, host, port, paused: false, disabled: false }
+        ShownDatabase { name, host, port, paused: false, disabled: false, min_pool_size: 0 }
     }
 
     #[test]

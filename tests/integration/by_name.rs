@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use futures_util::FutureExt;
 use nix::sys::signal::Signal;
-use pgcm::agent::pause::{Pauser, PauserOptions};
+use pgcm::agent::pause::{Pauser, PauserOptions, book::Claim};
 use pgcm::pgbouncer::by_name;
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio_postgres::Client;
@@ -133,4 +133,40 @@ async fn a_fence_ends_the_transactions_of_its_databases_and_of_no_other() {
     pauser.resume_in_outage(&names.into()).await;
     assert_eq!(idle.simple_query("SELECT 1").await.is_ok(), ends_single_clients);
     assert_eq!(value(&connect(pgbouncer.port, "app").await.unwrap(), "SELECT 1").await, "1");
+}
+
+/// PgBouncer fills a pool also while its database is paused by name, and then counts those logins as failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn min_pool_size_makes_no_client_of_a_held_database_fail() {
+    let postgres = start_postgres().await;
+    let at = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
+    let databases = format!("[databases]\napp = {at}\nown = {at} min_pool_size=2\n");
+    let pgbouncer = start_pgbouncer_with(&databases, "min_pool_size = 2").await;
+    let (names, claim) = (["app", "own"], Claim { attempt: "a".into(), token: 1 });
+    let mut clients = Vec::new();
+    for name in names {
+        clients.push(connect(pgbouncer.port, name).await.unwrap());
+    }
+    let pauser = pauser(&pgbouncer, hang_limit());
+    let minimum = async || pgbouncer.session().await.minimum().await.unwrap();
+    let is_full = async || {
+        pgbouncer.session().await.pools().await.unwrap().iter().all(|it| it.idle_servers == 2)
+    };
+    eventually("the pools are full", is_full).await;
+
+    pauser.hold(&claim, 1, names.map(String::from).into(), hang_limit(), NEVER).await.unwrap();
+    assert_eq!(paused(&pgbouncer).await, ["app"]);
+    let shown = pauser.activity().await.databases;
+    assert_eq!(Vec::from_iter(shown.iter().map(|it| it.is_unholdable)), [false, true]);
+    pauser.consoles()[0].connect().await.unwrap().reload().await.unwrap();
+    assert_eq!(minimum().await, 0);
+    // PgBouncer looks at its pools three times a second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    pgbouncer.command("SET server_login_retry = 3600").await;
+    pauser.give_up(&claim, 1, Vec::new()).await.unwrap();
+    for client in &clients {
+        assert_eq!(value(client, "SELECT 1").await, "1");
+    }
+    eventually("the setting is back", async || equal(minimum().await, 2)).await;
+    assert_eq!(pauser.served("a", hang_limit()).await.unwrap().unserved, 0);
 }

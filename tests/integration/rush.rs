@@ -1,6 +1,6 @@
 //! The time after a resume, in which the pools of a real PgBouncer log in again.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use pgcm::agent::{
     pause::{Pauser, PauserOptions, book::Claim},
@@ -62,8 +62,7 @@ async fn a_slow_login_after_a_pause_is_no_error_and_its_wait_is_reported() {
     has_limit(&pgbouncer, NEVER).await;
 
     // A RELOAD would bring back the value of the file.
-    let mut processes = vec![Process::new(pgbouncer.console())];
-    processes[0].pause = pauser.status();
+    let mut processes = vec![Process::new(pauser.consoles()[0].clone())];
     follow(&mut processes, Expected::new(), Change::Primary).await.remove(0).unwrap();
     sleep(OWN + Duration::from_secs(1)).await;
     let late = tokio::spawn(async move { value(&late, "SELECT 2").await });
@@ -95,11 +94,11 @@ async fn a_client_that_gives_up_while_it_is_held_is_counted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_process_restores_a_limit_that_a_killed_one_had_raised() {
     let (_postgres, _wire, pgbouncer) = start().await;
-    pgbouncer.session().await.limit_logins(NEVER).await.unwrap();
-    let (file, own) = (pgbouncer.dir().join("held.limits"), [(pgbouncer.socket(), (OWN, NEVER))]);
-    fs::write(&file, serde_json::to_string(&std::collections::BTreeMap::from(own)).unwrap())
-        .unwrap();
-    let _pauser = pauser(&pgbouncer);
+    let file = pgbouncer.dir().join("settings");
+    let console = || pgbouncer.console().with_overrides(file.clone());
+    console().connect().await.unwrap().extend_logins(NEVER).await.unwrap();
+    has_limit(&pgbouncer, NEVER).await;
+    let _pauser = pauser_with(PauserOptions { consoles: vec![console()], ..pauser_options(&[]) });
     has_limit(&pgbouncer, OWN).await;
     eventually("the file is gone", async || !file.exists()).await;
 }
@@ -112,4 +111,18 @@ async fn after_a_pause_that_has_expired_a_silent_server_is_noticed_as_soon_as_ev
     wire.cut(true);
     tokio::spawn(async move { client.simple_query("SELECT 1").await });
     eventually("the login fails", async || pgbouncer.log().contains("connect timeout")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_the_pause_has_ended_is_counted() {
+    let (_postgres, wire, pgbouncer) = start().await;
+    let pauser = pauser(&pgbouncer);
+    wire.cut(true);
+    let client = tokio::spawn(connect(pgbouncer.port, "app"));
+    clients_wait(&pgbouncer, 1).await;
+    pauser.pause(&claim(), NEVER / 2, NEVER).await.unwrap();
+    wire.cut(false);
+    pauser.resume(&claim()).await.unwrap();
+    client.await.unwrap().unwrap();
+    assert_eq!(pauser.served("a", hang_limit()).await.unwrap().ended_logins, 1);
 }

@@ -6,7 +6,7 @@ use pgcm_system::span::millis;
 
 use crate::{
     agent::pause::Pauser,
-    pgbouncer::{Console, ConsoleError, all, shown::Blocker},
+    pgbouncer::{Console, ConsoleError, all, by_name::is_addressable, shown::Blocker},
     rpc::{convert, pb},
 };
 
@@ -20,6 +20,7 @@ impl Pauser {
             all.uses.extend(one.uses);
             all.waiting.extend(one.waiting);
             all.databases.extend(one.databases);
+            all.servers += one.servers;
             all.patience_ms = all.patience_ms.into_iter().chain(one.patience_ms).min();
         }
         all
@@ -41,9 +42,12 @@ async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
         databases.entry(&pool.database).or_default().has_sessions |= pool.has_sessions();
     }
     let counts = session.transactions().await?;
+    let general = session.minimum().await?;
     for shown in session.databases().await? {
         if let Some(database) = databases.get_mut(&*shown.name) {
             database.transactions = counts.get(&shown.name).copied().unwrap_or(0);
+            database.is_unholdable =
+                ![0, general].contains(&shown.min_pool_size) || !is_addressable(&shown.name);
             (database.name, database.host) = (shown.name, shown.host.unwrap_or_default());
         }
     }
@@ -64,5 +68,6 @@ async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
         databases: databases.into_values().collect(),
         patience_ms: session.wait_limit().await?.map(millis),
         transactions: Vec::new(),
+        servers: pools.iter().map(|it| it.busy_servers + it.idle_servers + it.logins).sum(),
     })
 }

@@ -1,7 +1,7 @@
 //! Ends each pause that nobody else has ended by its deadline, and tries until it succeeds.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -59,7 +59,7 @@ impl Inner {
                 "expiry_ms" => millis(ceiling));
             return true;
         }
-        self.is_in_vain.fetch_or(is_whole, Ordering::Relaxed);
+        self.status.send_modify(|status| status.is_rush &= !is_whole);
         let resumed = match is_whole {
             true => self.resume_except(&self.fenced()).await.map(|()| Vec::new()),
             false => self.resume_databases(|_, deadline| deadline <= now).await,

@@ -6,19 +6,21 @@ pub mod activity;
 pub mod book;
 pub mod expiry;
 mod named;
+mod overrides;
 pub mod recover;
 mod rush;
 
 use std::{
-    collections::BTreeMap,
     path::PathBuf,
+    pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use futures_util::future::maybe_done;
 use parking_lot::{Mutex, MutexGuard};
 use pgcm_system::{error::chain, files::FileError, span::millis};
 use slog::{Logger, info, warn};
@@ -39,6 +41,9 @@ use crate::{
 
 /// Limit for the search for blocking transactions, while clients still wait.
 const BLOCKERS_LIMIT: Duration = Duration::from_millis(500);
+
+/// A PgBouncer that does not resume its single databases delays the resume of the others by this much.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long a pause waits for PgBouncer's logins to Postgres. A login that PAUSE ends causes errors, so a busy machine
 /// gets time. But a login to a silent machine lasts for seconds, while other PgBouncers' clients wait.
@@ -88,8 +93,10 @@ pub struct PauseStatus {
     pub in_outage: bool,
     /// How often databases began to be held because the primary was gone.
     pub outages: u64,
-    /// By the socket of its console: the `server_connect_timeout` that a PgBouncer has while its pools open again.
-    pub login_limits: BTreeMap<PathBuf, Duration>,
+    /// The attempt whose try to pause has begun with single databases.
+    pub draining: Option<String>,
+    /// Clients are held, or their pools are opening again at a primary.
+    pub is_rush: bool,
     /// Pauses that were confirmed.
     pub pauses: u64,
     /// Pauses that failed. Traffic was resumed.
@@ -154,9 +161,8 @@ struct Inner {
     resumes: watch::Sender<u64>,
     status: watch::Sender<PauseStatus>,
     served: watch::Sender<rush::Served>,
-    replaced: Mutex<rush::Replaced>,
-    /// The last hold has ended without a primary, as far as this process knows.
-    is_in_vain: AtomicBool,
+    /// How many logins the pauses have ended since the clients were last served.
+    ended_logins: AtomicU64,
     log: Logger,
 }
 
@@ -173,18 +179,23 @@ impl Pauser {
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),
             served: watch::Sender::default(),
-            replaced: Mutex::default(),
-            is_in_vain: AtomicBool::new(false),
+            ended_logins: AtomicU64::new(0),
             log,
         });
         tokio::spawn(expiry::run(Arc::clone(&inner)));
         tokio::spawn(rush::run(Arc::clone(&inner)));
+        tokio::spawn(overrides::run(Arc::clone(&inner)));
         Self(inner)
     }
 
     /// The longest time for a pause that this agent found at start or joined, without a limit from the failover.
     pub fn ceiling(&self) -> Duration {
         self.0.options.adopt_ceiling
+    }
+
+    /// A RELOAD through these consoles keeps the settings that a pause has replaced.
+    pub fn consoles(&self) -> &[Console] {
+        &self.0.options.consoles
     }
 
     /// The current state and the counters.
@@ -289,8 +300,12 @@ impl Inner {
         self.book().begin(claim, arrived, expiry)?;
         self.publish();
         let login_limit = (this.round == 0).then_some(self.options.login_limit);
-        let options =
-            all::PauseOptions { limit: timeout, login_limit, disconnectable: &this.disconnectable };
+        let options = all::PauseOptions {
+            limit: timeout,
+            login_limit,
+            disconnectable: &this.disconnectable,
+            ended_logins: &self.ended_logins,
+        };
         let answers = tokio::select! {
             // Nobody may believe that clients are still held.
             biased;
@@ -384,10 +399,14 @@ impl Inner {
     /// Resumes all but the databases `kept`, and checks that traffic flows. Only then is the pause forgotten.
     async fn resume_except(&self, kept: &[String]) -> Result<(), Failure> {
         let named = self.resume_databases(|name, _| !kept.iter().any(|it| it == name));
-        let (named, whole) =
-            tokio::join!(named, all::resume(&self.options.consoles, self.options.resume_limit));
-        whole.and(named)?;
+        let mut named = pin!(maybe_done(named));
+        // Without the pause of all databases, a new client would make one that is still held log in, in vain.
+        let _ = tokio::time::timeout(HEAD_START, named.as_mut()).await;
+        let whole = all::resume(&self.options.consoles, self.options.resume_limit);
+        tokio::join!(whole, named.as_mut()).0?;
+        named.take_output().transpose()?;
         self.book().release();
+        self.status.send_modify(|status| status.draining = None);
         self.publish();
         Ok(())
     }
@@ -411,6 +430,7 @@ impl Inner {
             }
             status.attempt = book.owner().map(str::to_owned);
             status.databases = book.databases.keys().cloned().collect();
+            status.draining.take_if(|_| book.databases.is_empty());
             status.overdue_at =
                 book.databases.values().min().map(|expiry| *expiry + self.options.resume_limit);
         });

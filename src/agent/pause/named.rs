@@ -45,7 +45,7 @@ impl PauseStatus {
 
 impl Pauser {
     /// Holds new queries of the `databases` until a resume, or until `expiry` from now. Then waits for their transactions,
-    /// at most for `wait`. A database that somebody else has paused is left alone.
+    /// at most for `wait`. A database is left alone if somebody else has paused it, or if it has a `min_pool_size` of its own.
     ///
     /// # Errors
     /// [`PauseError::Busy`] after a `wait` that is not zero. After any error the databases may be held.
@@ -65,7 +65,12 @@ impl Pauser {
             let limit = if wait.is_zero() { inner.options.resume_limit.min(expiry) } else { wait };
             let held = async {
                 inner.hold(&databases, Some(arrived + limit), arrived + expiry).await?;
-                if wait.is_zero() { Ok(()) } else { inner.drain(&databases, arrived + wait).await }
+                let held = Vec::from_iter(databases.iter().filter(|it| inner.book().databases.contains_key(*it)).cloned());
+                if wait.is_zero() || held.is_empty() {
+                    return Ok(());
+                }
+                inner.status.send_modify(|status| status.draining = Some(claim.attempt.clone()));
+                inner.drain(&held, arrived + wait).await
             };
             tokio::select! {
                 biased;
@@ -133,18 +138,26 @@ impl Inner {
     ) -> Result<(), PauseError> {
         let consoles = &self.options.consoles;
         let known =
-            all::each(consoles, |console| async move { by_name::known(&console, databases).await });
+            all::each(
+                consoles,
+                |console| async move { by_name::prepare(&console, databases).await },
+            );
         let known = known.await.into_iter().collect::<Result<Vec<_>, _>>().map_err(refusal)?;
         let mut named = self.book().databases.clone();
         let is_foreign = |name: &String| {
             !named.contains_key(name)
-                && known.iter().flatten().any(|(it, paused)| it == name && *paused)
+                && known.iter().flatten().any(|it| it.name == *name && it.paused)
+        };
+        // Its pool would fail after the resume. Without a primary it fails anyway.
+        let would_fail = |name: &String| {
+            end.is_some()
+                && known.iter().flatten().any(|it| it.name == *name && it.min_pool_size > 0)
         };
         let ours: BTreeSet<String> = known
             .iter()
             .flatten()
-            .map(|(name, _)| name.clone())
-            .filter(|it| !is_foreign(it))
+            .map(|it| it.name.clone())
+            .filter(|it| !is_foreign(it) && !would_fail(it))
             // PgBouncer does not list an idle database of the entry `*`, but it is still paused.
             .chain(databases.iter().filter(|it| named.contains_key(*it)).cloned())
             .collect();
@@ -160,9 +173,8 @@ impl Inner {
         self.publish();
         let paused = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
-            let flowing =
-                known[place].iter().filter(|(name, paused)| !paused && ours.contains(name));
-            let names: Vec<String> = flowing.map(|(name, _)| name.clone()).collect();
+            let flowing = known[place].iter().filter(|it| !it.paused && ours.contains(&it.name));
+            let names: Vec<String> = flowing.map(|it| it.name.clone()).collect();
             async move { by_name::pause(&console, &names, end).await }
         });
         paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)

@@ -89,11 +89,15 @@ impl Pauser {
     /// Call this when the agent shuts down. It resumes what this agent holds, because nobody else would end
     /// the pause when it expires. A [fence](Self::fence_file) stays.
     pub async fn stop(&self) {
+        self.give_up_primary();
+        self.resume_own().await;
+        self.0.restore_settings().await;
+    }
+
+    async fn resume_own(&self) {
         let inner = &self.0;
         inner.resumes.send_modify(|count| *count += 1);
         let _turn = inner.turn.lock().await;
-        inner.is_in_vain.store(true, std::sync::atomic::Ordering::Relaxed);
-        inner.restore_limits().await;
         let fenced = inner.fenced();
         if !inner.book().is_held() && inner.book().databases.len() == fenced.len() {
             return;

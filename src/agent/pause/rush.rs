@@ -5,16 +5,17 @@
 //! PgBouncer refuse the queries of its pool. So that setting is as long as a pause may last, until the rush is over.
 
 use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use pgcm_system::{files, span::millis};
+use pgcm_system::span::millis;
 use slog::info;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch::Ref,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     agent::pause::{Inner, PauseStatus, Pauser},
@@ -27,8 +28,6 @@ const HELD_INTERVAL: Duration = Duration::from_millis(200);
 /// The same after the resume, at least. It is also [`RESTS`] times as long as a look takes, which PgBouncer pays for too.
 const INTERVAL: Duration = Duration::from_millis(10);
 const RESTS: u32 = 8;
-/// Interval between two tries to give a PgBouncer its own limit back.
-const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the clients of the last attempt that held them went through.
 #[derive(Debug, Default)]
@@ -36,14 +35,12 @@ pub(super) struct Served {
     attempt: Option<String>,
     longest_wait: Duration,
     unserved: u64,
+    ended_logins: u64,
     /// How many PgBouncer processes have yet to serve their clients.
     pending: usize,
     /// A PgBouncer has stopped answering, so the numbers may be far too low.
     is_incomplete: bool,
 }
-
-/// By the socket of a console: its own `server_connect_timeout`, and the value that pgcm has put in its place.
-pub(super) type Replaced = BTreeMap<PathBuf, (Duration, Duration)>;
 
 impl Pauser {
     /// What the clients that this `attempt` has held went through, once they are served or `limit` is over. `None` if this
@@ -56,6 +53,7 @@ impl Pauser {
             pb::ServedResponse {
                 longest_wait_ms: millis(served.longest_wait),
                 unserved: served.unserved,
+                ended_logins: served.ended_logins,
                 is_pending: served.pending > 0,
             }
         })
@@ -63,12 +61,12 @@ impl Pauser {
 
     /// Call this before clients are resumed although there is no primary. Their logins then fail as soon as on any day.
     pub fn give_up_primary(&self) {
-        self.0.is_in_vain.store(true, Relaxed);
+        self.0.status.send_modify(|status| status.is_rush = false);
     }
 }
 
 fn is_held(status: &PauseStatus) -> bool {
-    status.paused || status.in_outage
+    status.paused || status.in_outage || status.draining.is_some()
 }
 
 fn log_in(pools: &[Pool]) -> bool {
@@ -89,17 +87,12 @@ async fn look(
 /// Follows the clients of each pause and each outage, for as long as the process runs.
 pub(super) async fn run(inner: Arc<Inner>) {
     let (mut status, consoles) = (inner.status.subscribe(), &inner.options.consoles);
-    *inner.replaced.lock() =
-        inner.limits_file().as_deref().and_then(files::recall).unwrap_or_default();
     loop {
         // A new pause keeps the limits as they are.
-        while !is_held(&status.borrow()) && !inner.restore_limits().await {
-            let _ = timeout(RESTORE_INTERVAL, status.wait_for(is_held)).await;
-        }
-        let Ok(attempt) = status.wait_for(is_held).await.map(|it| it.attempt.clone()) else {
-            return;
-        };
-        inner.is_in_vain.store(false, Relaxed);
+        inner.status.send_modify(|status| status.is_rush &= is_held(status));
+        let attempt = |it: Ref<'_, PauseStatus>| it.attempt.clone().or(it.draining.clone());
+        let Ok(attempt) = status.wait_for(is_held).await.map(attempt) else { return };
+        inner.status.send_modify(|status| status.is_rush = true);
         inner.served.send_modify(|served| {
             if served.attempt != attempt {
                 *served = Served { attempt, ..Served::default() };
@@ -123,9 +116,6 @@ impl Inner {
             }
         }
         let resumed = Instant::now();
-        if self.is_in_vain.load(Relaxed) {
-            self.restore_limits().await;
-        }
         let goes_on =
             || resumed.elapsed() < self.options.adopt_ceiling && !is_held(&status.borrow());
         let session = loop {
@@ -138,6 +128,7 @@ impl Inner {
         self.served.send_modify(|served| {
             served.longest_wait = served.longest_wait.max(tally.longest_wait);
             served.unserved += tally.unserved;
+            served.ended_logins += self.ended_logins.swap(0, Relaxed);
             served.is_incomplete |= session.is_none();
             served.pending -= 1;
         });
@@ -155,13 +146,13 @@ impl Inner {
         [begun, resumed]: [Instant; 2],
         goes_on: impl Fn() -> bool,
     ) -> Result<Session, ConsoleError> {
-        let (session, mut needs_time) = (console.connect().await?, !self.is_in_vain.load(Relaxed));
+        let (session, mut needs_time) = (console.connect().await?, self.status.borrow().is_rush);
         loop {
             let asked = Instant::now();
             let pools = look(&session, tally, begun).await?;
             let rest = INTERVAL.max(RESTS * asked.elapsed()).min(HELD_INTERVAL);
             if log_in(&pools) && std::mem::take(&mut needs_time) {
-                self.raise_limit(console.socket(), &session).await?;
+                self.raise_limit(&session).await?;
             }
             if tally.are_served(&pools, resumed.elapsed()) || !goes_on() {
                 return Ok(session);
@@ -170,46 +161,13 @@ impl Inner {
         }
     }
 
-    /// Lets the logins of the PgBouncer at `socket` take as long as a pause may last, if its own limit is shorter.
-    async fn raise_limit(&self, socket: &Path, session: &Session) -> Result<(), ConsoleError> {
+    /// Lets the logins of a PgBouncer take as long as a pause may last, if its own limit is shorter.
+    async fn raise_limit(&self, session: &Session) -> Result<(), ConsoleError> {
         let limit = self.options.adopt_ceiling;
-        let Some(own) = session.login_limit().await?.filter(|it| *it < limit) else {
-            return Ok(());
-        };
-        self.note_replaced(|all| _ = all.insert(socket.to_owned(), (own, limit)));
-        self.status.send_modify(|status| _ = status.login_limits.insert(socket.to_owned(), limit));
-        info!(self.log, "logins to Postgres may take longer until the pools are open again";
-            "event" => "pause.logins.extend", "own_ms" => millis(own), "limit_ms" => millis(limit));
-        session.limit_logins(limit).await
-    }
-
-    /// Gives each PgBouncer its own limit back, unless it has got yet another one. Returns whether all have answered.
-    pub(super) async fn restore_limits(&self) -> bool {
-        self.status.send_if_modified(|status| !std::mem::take(&mut status.login_limits).is_empty());
-        let restored = self.options.consoles.iter().map(|console| async move {
-            let replaced = self.replaced.lock().get(console.socket()).copied();
-            if let Some((own, raised)) = replaced {
-                let session = console.connect().await?;
-                if session.login_limit().await? == Some(raised) {
-                    session.limit_logins(own).await?;
-                }
-                self.note_replaced(|all| _ = all.remove(console.socket()));
-            }
-            Ok::<_, ConsoleError>(())
-        });
-        join_all(restored).await.iter().all(Result::is_ok)
-    }
-
-    /// Applies a `change` to the replaced limits, and tells the next process.
-    fn note_replaced(&self, change: impl FnOnce(&mut Replaced)) {
-        let mut all = self.replaced.lock();
-        change(&mut all);
-        if let Some(file) = self.limits_file() {
-            files::remember(&file, Some(&*all).filter(|it| !it.is_empty()));
+        if let Some(own) = session.extend_logins(limit).await? {
+            info!(self.log, "logins to Postgres may take longer until the pools are open again";
+                "event" => "pause.logins.extend", "own_ms" => millis(own), "limit_ms" => millis(limit));
         }
-    }
-
-    fn limits_file(&self) -> Option<PathBuf> {
-        self.options.held_file.as_ref().map(|file| file.with_extension("limits"))
+        Ok(())
     }
 }

@@ -49,7 +49,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     agent::{
         gate::SharedGate,
-        pause::PauseStatus,
+        pause::Pauser,
         proxy::{
             applied::Followed,
             context::Context,
@@ -146,10 +146,9 @@ impl Proxy {
         self
     }
 
-    /// Tells the loop about the `pause` of its PgBouncers, so that a RELOAD keeps what that has set.
-    pub fn beside(mut self, pause: watch::Receiver<PauseStatus>) -> Self {
-        self.processes.iter_mut().for_each(|it| it.pause = pause.clone());
-        self
+    /// Makes the loop use the consoles of the `pauser`, so that a RELOAD keeps what that has set.
+    pub fn beside(self, pauser: &Pauser) -> Self {
+        Self { processes: pauser.consoles().iter().cloned().map(Process::new).collect(), ..self }
     }
 
     /// The state after each pass of the loop.

@@ -7,11 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::{OptionFuture, join_all};
-use tokio::sync::watch;
+use futures_util::future::join_all;
 
 use crate::{
-    agent::{pause::PauseStatus, proxy::render_check::Databases},
+    agent::proxy::render_check::Databases,
     pgbouncer::{
         Console, ConsoleError, Session,
         files::Refusal,
@@ -68,8 +67,6 @@ pub struct Process {
     /// The databases that this PgBouncer had to show at the last check. `former` has their earlier places.
     last: Option<Databases>,
     former: HashSet<Place>,
-    /// Says which `server_connect_timeout` must outlast a RELOAD.
-    pub pause: watch::Receiver<PauseStatus>,
 }
 
 /// A problem of a PgBouncer that follows its files; `None` if there is none.
@@ -88,7 +85,6 @@ impl Process {
             reloads: 0,
             last: None,
             former: HashSet::new(),
-            pause: watch::channel(PauseStatus::default()).1,
         }
     }
 
@@ -222,9 +218,7 @@ impl Process {
     /// Sends RELOAD, and keeps the next one from following too soon.
     async fn reload(&mut self, session: &Session) -> Result<(), ConsoleError> {
         self.not_before = Some(Instant::now() + AGAIN);
-        let limit = self.pause.borrow().login_limits.get(self.console.socket()).copied();
-        // Both are sent at once, so that PgBouncer has no time to end a login in between.
-        let (answer, _) = tokio::join!(biased; session.reload(), OptionFuture::from(limit.map(|it| session.limit_logins(it))));
+        let answer = session.reload().await;
         self.note_reload(answer)
     }
 

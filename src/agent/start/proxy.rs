@@ -46,7 +46,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
     let mut proxy =
         render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone())
-            .beside(daemon.pauser.status());
+            .beside(&daemon.pauser);
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
     daemon.spawn_until_stop("finder", finder(config)?.run(link));
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));

@@ -25,6 +25,8 @@ pub(super) struct ClientActivity {
     pub waiting: Vec<Session>,
     /// The databases of PgBouncer that have clients, by name.
     pub databases: BTreeMap<String, Database>,
+    /// How many connections to Postgres all pools have, or are opening.
+    pub servers: u64,
     /// After this time a waiting client gets an error.
     pub wait_limit: Option<Duration>,
     /// The connections that are to be disconnected at the last moment, each with the address of its client.
@@ -36,7 +38,8 @@ pub(super) struct ClientActivity {
 pub(super) struct Database {
     /// How many transactions have ended in this database.
     pub transactions: u64,
-    pub has_sessions: bool,
+    /// A pause by name is impossible, or would not hold all clients: one in a session pool has its server already.
+    pub is_unholdable: bool,
     /// Whether the database leads to the primary. Otherwise it is probably for reads.
     pub is_at_primary: bool,
     /// The agents at whose PgBouncers the database has clients.
@@ -85,10 +88,11 @@ impl ClientActivity {
             for one in activity.databases {
                 let database = clients.databases.entry(one.name).or_default();
                 database.transactions += one.transactions;
-                database.has_sessions |= one.has_sessions;
+                database.is_unholdable |= one.has_sessions || one.is_unholdable;
                 database.is_at_primary |= is_primary(&one.host);
                 database.agents.push(agent.peer.name().to_owned());
             }
+            clients.servers += activity.servers;
             let wait_limit = activity.patience_ms.map(Duration::from_millis);
             clients.wait_limit = clients.wait_limit.into_iter().chain(wait_limit).min();
         }

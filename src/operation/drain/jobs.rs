@@ -55,7 +55,9 @@ impl Jobs {
                 let is_safe = |it: &&Session| {
                     clients.wait_limit.is_none_or(|limit| age(it) + pause_expiry + QUIET < limit)
                 };
-                if waiting.len() > jobs.len() || !waiting.iter().all(|it| is_job(it) && is_safe(it))
+                if database.is_unholdable
+                    || waiting.len() > jobs.len()
+                    || !waiting.iter().all(|it| is_job(it) && is_safe(it))
                 {
                     watched.let_go(now);
                 }
@@ -67,8 +69,7 @@ impl Jobs {
                 watched.transactions = database.transactions;
                 watched.quiet_at = watched.quiet_at.max(now + QUIET);
             }
-            // A pause by name does not hold a client that has its server already.
-            if long > 0 && now >= watched.quiet_at && !database.has_sessions {
+            if long > 0 && now >= watched.quiet_at && !database.is_unholdable {
                 watched.ended = Some(Vec::new());
             }
         }

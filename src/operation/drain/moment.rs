@@ -15,6 +15,11 @@ use crate::operation::drain::{
     jobs::Jobs,
 };
 
+/// After a failed try the pools open again, and a pause that meets a login causes errors. So the next try waits until they have
+/// not grown for this long, unless they go on for [`REFILL`].
+const CALM: Duration = Duration::from_millis(250);
+const REFILL: Duration = Duration::from_secs(3);
+
 /// The database, user and application by which a repeated transaction is recognized.
 type Kind = (String, String, String);
 
@@ -35,6 +40,7 @@ pub(super) struct Planner {
     /// The lengths of the long transactions that have ended, by their kind.
     lengths: HashMap<Kind, BTreeSet<Duration>>,
     not_before: Duration,
+    refills_until: Duration,
     pub failures: u32,
 }
 
@@ -60,6 +66,9 @@ impl Planner {
             if length > self.wait && !held.contains(&one.database) {
                 self.not_before = self.not_before.max(now + self.wait * 2 / 3);
             }
+        }
+        if now < self.refills_until && clients.servers > self.clients.servers {
+            self.not_before = self.not_before.max(now + CALM);
         }
         self.jobs.see(now, &clients, (&long, &ended), self.pause_expiry);
         (self.now, self.clients, self.long) = (now, clients, long);
@@ -105,6 +114,7 @@ impl Planner {
         // step with a job, and grows.
         let tenths = 10 + self.failures * 7 % 10 + self.failures;
         self.not_before = now + self.wait * tenths / 10;
+        self.refills_until = now + REFILL;
     }
 
     /// Whether a transaction is open that would probably stand still in a pause, as those of the last try did. It may be about
@@ -127,7 +137,7 @@ impl Planner {
         {
             let is_first =
                 if stuck.is_empty() { database.is_at_primary } else { stuck.contains(name) };
-            for agent in database.agents.iter().filter(|_| !database.has_sessions) {
+            for agent in database.agents.iter().filter(|_| !database.is_unholdable) {
                 if is_first {
                     first.entry(agent.clone()).or_default().push(name.clone());
                 } else {

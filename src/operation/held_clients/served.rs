@@ -59,16 +59,21 @@ impl HeldClients {
         self.answers().fold(0, |sum, (_, served)| served.unserved.saturating_add(sum))
     }
 
-    /// A warning for each agent whose clients have left without an answer.
+    /// A warning for each agent whose clients have left without an answer, or may have.
     pub fn errors(&self) -> Vec<Finding> {
-        let left = self.answers().filter(|(_, it)| it.unserved > 0).map(|(agent, served)| {
-            let words = format!(
-                "clients of {agent} got an error or gave up before they were served (at least {})",
-                served.unserved
-            );
-            Check::ClientErrors.warn(words, "the log of PgBouncer there says why")
-        });
-        left.collect()
+        let finding = |(agent, served): (&str, pb::ServedResponse)| {
+            let words = match (served.unserved, served.ended_logins) {
+                (0, 0) => return None,
+                (0, logins) => format!(
+                    "clients of {agent} may have got errors, because the pause has ended logins to Postgres ({logins})"
+                ),
+                (clients, _) => format!(
+                    "clients of {agent} got an error or gave up before they were served (at least {clients})"
+                ),
+            };
+            Some(Check::ClientErrors.warn(words, "see the log of PgBouncer there"))
+        };
+        self.answers().filter_map(finding).collect()
     }
 
     fn answers(&self) -> impl Iterator<Item = (&str, pb::ServedResponse)> {

@@ -189,3 +189,20 @@ fn after_a_transaction_stood_still_those_of_its_kind_are_avoided() {
         .map(|it| planner.is_risky(&with(it)));
     assert_eq!(risks, [true, false, false]);
 }
+
+#[test]
+fn after_a_failed_try_the_next_waits_for_the_pools_to_stop_growing_but_not_for_ever() {
+    let next_try = |growth: Duration| {
+        let (mut planner, mut now) = (planner(), SECOND);
+        planner.fail(now, Vec::new());
+        while planner.next_try() > Some(now) {
+            now += POLL_INTERVAL;
+            let servers = millis(growth.min(now - SECOND));
+            planner.see(now, ClientActivity { servers, ..clients(now, Vec::new()) });
+        }
+        now - SECOND
+    };
+    assert!(next_try(Duration::ZERO) < 2 * WAIT);
+    assert_eq!(next_try(SECOND), SECOND + CALM);
+    assert!((REFILL..=REFILL + CALM).contains(&next_try(60 * SECOND)));
+}

@@ -1,0 +1,135 @@
+//! Settings of PgBouncer that pgcm replaces for a while, with SET. They outlast a RELOAD by pgcm, and a file tells the next
+//! process what to restore.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use futures_util::future::join_all;
+use pgcm_system::files;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::pgbouncer::{CONNECT_TIMEOUT, Console, ConsoleError, Session};
+
+/// A setting that can cause client errors around a pause, unless it is 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Setting {
+    /// It ends a login that is slow because all pools log in at once.
+    ServerConnectTimeout,
+    /// It makes a database that is paused by name log in, and the pause ends that login.
+    MinPoolSize,
+}
+
+impl Setting {
+    fn name(self) -> &'static str {
+        match self {
+            Self::ServerConnectTimeout => CONNECT_TIMEOUT,
+            Self::MinPoolSize => "min_pool_size",
+        }
+    }
+}
+
+/// The value of PgBouncer's files, and the one that pgcm has put in its place.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Replaced {
+    own: f64,
+    value: f64,
+}
+
+impl Replaced {
+    fn helps(self) -> bool {
+        self.own != 0.0 && (self.value == 0.0 || self.own < self.value)
+    }
+}
+
+/// What is replaced in one PgBouncer process. The lock is held during the commands, so that these cannot overtake each other.
+#[derive(Debug, Default)]
+pub(super) struct Overrides {
+    file: Option<PathBuf>,
+    all: Mutex<BTreeMap<Setting, Replaced>>,
+}
+
+impl Overrides {
+    pub(super) fn recall(file: PathBuf) -> Self {
+        Self { all: Mutex::new(files::recall(&file).unwrap_or_default()), file: Some(file) }
+    }
+
+    fn remember(&self, all: &BTreeMap<Setting, Replaced>) {
+        if let Some(file) = &self.file {
+            files::remember(file, Some(all).filter(|it| !it.is_empty()));
+        }
+    }
+}
+
+impl Session {
+    /// Lets logins to Postgres take at least `limit`, also those that have begun. Returns the shorter limit that there was.
+    pub async fn extend_logins(&self, limit: Duration) -> Result<Option<Duration>, ConsoleError> {
+        let own = self.replace(Setting::ServerConnectTimeout, limit.as_secs_f64()).await?;
+        Ok(own.and_then(|it| Duration::try_from_secs_f64(it).ok()))
+    }
+
+    /// Keeps pools from logging in without a waiting client. A `min_pool_size` in the entry of a database stays.
+    pub async fn drop_minimum(&self) -> Result<(), ConsoleError> {
+        self.replace(Setting::MinPoolSize, 0.0).await.map(drop)
+    }
+
+    /// The `min_pool_size` of the databases that have none of their own.
+    pub async fn minimum(&self) -> Result<u64, ConsoleError> {
+        let shown = self.settings(&[Setting::MinPoolSize.name()]).await?;
+        Ok(shown.first().and_then(|(_, value)| value.parse().ok()).unwrap_or(0))
+    }
+
+    /// Makes PgBouncer read its configuration again. Some versions report success for a file that they cannot use, so
+    /// the caller must check the result.
+    pub async fn reload(&self) -> Result<(), ConsoleError> {
+        let mut all = self.overrides.all.lock().await;
+        let again = all.iter_mut().map(|(setting, it)| async move {
+            let (own, _) = tokio::join!(biased; self.value(*setting), self.set(*setting, it.value));
+            it.own = own.ok().flatten().filter(|own| *own != it.value).unwrap_or(it.own);
+        });
+        // All are sent at once, so that PgBouncer has no time to act on the values of its files.
+        let (answer, replaced) = tokio::join!(biased; self.run("RELOAD"), join_all(again));
+        if !replaced.is_empty() {
+            self.overrides.remember(&all);
+        }
+        answer.map(drop)
+    }
+
+    /// Gives `setting` this `value`, if that is safer. Then it returns the value that there was.
+    async fn replace(&self, setting: Setting, value: f64) -> Result<Option<f64>, ConsoleError> {
+        let mut all = self.overrides.all.lock().await;
+        let replaced = self.value(setting).await?.map(|own| Replaced { own, value });
+        let Some(replaced) = replaced.filter(|it| it.helps()) else { return Ok(None) };
+        all.insert(setting, replaced);
+        self.overrides.remember(&all);
+        self.set(setting, value).await.map(|()| Some(replaced.own))
+    }
+
+    async fn value(&self, setting: Setting) -> Result<Option<f64>, ConsoleError> {
+        Ok(self.settings(&[setting.name()]).await?.first().and_then(|(_, it)| it.parse().ok()))
+    }
+
+    async fn set(&self, setting: Setting, value: f64) -> Result<(), ConsoleError> {
+        self.send("SET", &format!("SET {} = '{value}'", setting.name()), self.limit).await.map(drop)
+    }
+}
+
+impl Console {
+    /// Gives PgBouncer its own value back for each setting that is no longer `needed`, unless it has got yet another one.
+    pub async fn restore(&self, needed: impl Fn(Setting) -> bool) -> Result<(), ConsoleError> {
+        if self.overrides.all.lock().await.keys().all(|it| needed(*it)) {
+            return Ok(());
+        }
+        let session = self.connect().await?;
+        let mut all = self.overrides.all.lock().await;
+        while let Some((&setting, &it)) = all.iter().find(|(setting, _)| !needed(**setting)) {
+            // PgBouncer shows six digits.
+            if session.value(setting).await?.is_some_and(|now| (now - it.value).abs() < 0.01) {
+                session.set(setting, it.own).await?;
+            }
+            all.remove(&setting);
+            self.overrides.remember(&all);
+        }
+        Ok(())
+    }
+}
