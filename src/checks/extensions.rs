@@ -20,6 +20,22 @@ pub(crate) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
     (!missing.is_empty()).then(|| Check::Extensions.refuse(words, remedy))
 }
 
+/// With many databases, the target knows only which extensions they used some minutes ago. That is enough if it has all files.
+pub(super) fn only_on_primary(old: &Agent, new: &Agent) -> Option<Finding> {
+    let there = &new.inventory.extension_files;
+    let lacking =
+        old.inventory.extension_files.iter().filter(|it| !there.is_empty() && !there.contains(it));
+    let lacking = Vec::from_iter(lacking.take(5).map(String::as_str));
+    let words = format!(
+        "whether one of the many databases has just begun to use an extension that {} lacks, such as {}: install the same \
+         packages as on {}",
+        new.host,
+        lacking.join(", "),
+        old.host
+    );
+    (!lacking.is_empty()).then(|| Finding::unchecked(words).on(&new.host))
+}
+
 /// Checks that the `new` primary preloads the libraries of the `old` one. Queries that need another one fail.
 pub(super) fn preloaded(old: &Agent, new: &Agent) -> Option<Finding> {
     let there = libraries(new.inventory.preloaded_libraries.as_deref()?);

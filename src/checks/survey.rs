@@ -44,6 +44,7 @@ impl<'a> Survey<'a> {
                 &new.inventory.slots,
             ));
             findings.extend(extensions::preloaded(old, new));
+            findings.extend(extensions::only_on_primary(old, new));
             findings.extend(settings::for_clients(old, new));
         }
         findings

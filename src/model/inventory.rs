@@ -18,6 +18,8 @@ pub struct Inventory {
     pub secrets: Vec<String>,
     /// `shared_preload_libraries` of its Postgres, if it is known.
     pub preloaded_libraries: Option<String>,
+    /// The libraries and extensions that its Postgres has. Only on the primary and the target, and with many databases.
+    pub extension_files: Vec<String>,
     /// `NAME = VALUE` for settings of its Postgres that clients notice.
     pub client_settings: Vec<String>,
     /// Those of its PgBouncers, if they are known.

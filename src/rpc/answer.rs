@@ -45,6 +45,7 @@ mod tests {
             collations: vec![evil()],
             secrets: vec![evil()],
             preloaded_libraries: Some(evil()),
+            extension_files: vec![evil()],
             client_settings: vec![evil()],
             connection_limit: 1,
             slots: vec![pb::Slot { name: evil(), receiver: evil(), ..pb::Slot::default() }],

@@ -344,6 +344,8 @@ impl Checks for SuperviseChecks {
         if takes_part {
             let sessions = self.postgres.sessions().await;
             all.sessions = sessions.map_err(|it| gap("sessions", it)).unwrap_or_default();
+            let files = self.postgres.installed_files().await;
+            all.extension_files = files.map_err(|it| gap("extensions", it)).unwrap_or_default();
         }
         let collations = self.postgres.collations().await;
         let collations = collations.map_err(|it| gap("collations", it)).unwrap_or_default();

@@ -43,7 +43,7 @@ async fn a_slow_database_gets_as_much_time_as_the_operator_allows_for_queries() 
 }
 
 #[tokio::test]
-async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_one_is_asked() {
+async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_changed_one_is_asked() {
     let server = start_postgres().await;
     let sql = connect(server.port, "postgres").await.expect("connected");
     let create = async |name: &str, content: &str| {
@@ -60,15 +60,24 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_one_is_a
     asked.learn_due_catalogs().await.expect("learnt");
     let zebra = connect(server.port, "zebra").await.expect("connected");
     zebra.batch_execute("INSERT INTO seen VALUES (1)").await.expect("inserted");
+    // The time of a directory has whole seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let changed = connect(server.port, "tenant49").await.expect("connected");
+    changed.batch_execute("CREATE UNLOGGED TABLE late AS SELECT 1").await.expect("made");
     create("zoo", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
     // Any session there would fail, and count as a database that has not passed.
-    let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname LIKE 'tenant%'";
+    let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname ~ '^(tenant|zebra)' AND datname <> 'tenant49'";
     sql.batch_execute(closed).await.expect("set");
 
     let survey = asked.for_checks().unlogged_tables().await.expect("an answer");
-    assert_eq!(survey.found, ["zebra.public.seen", "zoo.public.seen"]);
+    assert_eq!(survey.found, ["tenant49.public.late", "zebra.public.seen", "zoo.public.seen"]);
     assert_eq!(survey.unasked, 0);
     assert_eq!(asked.missing_files().await.expect("an answer").unasked, 0);
+    let files = asked.installed_files().await.expect("an answer");
+    assert!(
+        ["plpgsql 1.0", "plpgsql.so"].iter().all(|it| files.contains(&(*it).to_owned())),
+        "{files:?}"
+    );
     assert_eq!(asked.collations().await.expect("an answer").unasked, 0);
     let unlearnt = Postgres::new(server.options()).unlogged_tables().await.expect("an answer");
     assert_eq!(unlearnt.unasked, 50);

@@ -36,12 +36,12 @@ impl Postgres {
     pub async fn collations(&self) -> Result<Survey, PostgresError> {
         const WHAT: &str = "report how it sorts text";
         let of_databases = names(WHAT, &self.query(WHAT, COLLATIONS, &[]).await?)?;
-        let question =
-            Question { what: WHAT, sql: OF_INDEXES, kind: |it| it.collations, meaning: |_| None };
-        let mut all = self.ask_databases(question).await?;
-        all.found.extend(of_databases);
-        all.found.sort();
-        all.found.dedup();
-        Ok(all)
+        let question = Question {
+            what: WHAT,
+            sql: OF_INDEXES,
+            kind: |it| Some(it.collations.clone()),
+            meaning: |_| None,
+        };
+        Ok(self.ask_databases(question).await?.with(of_databases))
     }
 }

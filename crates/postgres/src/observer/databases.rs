@@ -9,7 +9,7 @@ use pgcm_system::error::chain;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::observer::{Postgres, PostgresError, catalogs::Kinds, refused, row::names};
+use crate::observer::{Postgres, PostgresError, catalogs::Uses, refused, row::names};
 
 /// A session in a template would prevent `CREATE DATABASE`.
 const DATABASES: &str = "
@@ -26,13 +26,13 @@ pub(super) struct Database {
 }
 
 /// A question for each database.
-pub(super) struct Question {
+pub(super) struct Question<'a> {
     /// For errors: what the server is asked to do.
     pub(super) what: &'static str,
     /// It returns a column `name`.
-    pub(super) sql: &'static str,
-    /// Databases of the same kind give the same answer.
-    pub(super) kind: fn(Kinds) -> String,
+    pub(super) sql: &'a str,
+    /// Databases of the same kind give the same answer. `None`: it is like no other.
+    pub(super) kind: fn(&Uses) -> Option<String>,
     /// An error counts as an answer if this has a name for it.
     pub(super) meaning: fn(&PostgresError) -> Option<String>,
 }
@@ -48,6 +48,16 @@ pub struct Survey {
     pub first_unasked: Option<(String, String)>,
 }
 
+impl Survey {
+    /// Adds what was `found` in another way.
+    pub(super) fn with(mut self, found: Vec<String>) -> Self {
+        self.found.extend(found);
+        self.found.sort();
+        self.found.dedup();
+        self
+    }
+}
+
 impl Postgres {
     /// The databases that accept sessions, in the order of their names.
     pub(super) async fn databases(&self) -> Result<Vec<Database>, PostgresError> {
@@ -55,12 +65,16 @@ impl Postgres {
     }
 
     /// Asks one database of each kind and all unknown ones, for no longer than a query may take. Then it asks the others.
-    pub(super) async fn ask_databases(&self, question: Question) -> Result<Survey, PostgresError> {
+    pub(super) async fn ask_databases(
+        &self,
+        question: Question<'_>,
+    ) -> Result<Survey, PostgresError> {
         let (limit, begun) = (self.options.query_timeout, Instant::now());
-        let with_kind = |it: Database| (self.catalogs.kinds(&it).map(question.kind), it.name);
+
         let (mut survey, mut found) = (Survey::default(), BTreeSet::new());
         let (mut answered, mut alike) = (HashSet::new(), Vec::new());
-        for (kind, name) in self.databases().await?.into_iter().map(with_kind) {
+        for (Database { name, .. }, uses) in self.known_databases().await? {
+            let kind = uses.as_deref().and_then(question.kind);
             if kind.as_ref().is_some_and(|it| answered.contains(it)) {
                 alike.push(name);
                 continue;
@@ -87,13 +101,13 @@ impl Postgres {
     async fn ask_database(
         &self,
         database: &str,
-        question: &Question,
+        question: &Question<'_>,
         until: Instant,
     ) -> Result<Vec<String>, String> {
         let (Question { what, sql, meaning, .. }, limit) = (question, self.options.query_timeout);
         let late = || {
             format!(
-                "it was not reached within {limit:?}; new databases and those with unlogged tables each need a session"
+                "it was not reached within {limit:?}; each database that has just got a table or an index needs a session"
             )
         };
         if Instant::now() >= until {

@@ -5,7 +5,9 @@ use tokio_postgres::error::SqlState;
 
 use crate::observer::{
     Postgres, PostgresError,
+    catalogs::FEW,
     databases::{Question, Survey},
+    row::names,
 };
 
 /// Libraries of this database's functions that are not here, and extensions that are newer than their files. Older ones
@@ -28,6 +30,13 @@ const MISSING: &str = r"
        AND ARRAY(SELECT (regexp_matches(installed_version, '\d+', 'g'))[1]::numeric)
          > ARRAY(SELECT (regexp_matches(default_version, '\d+', 'g'))[1]::numeric)";
 
+/// The libraries and the versions of extensions that this server has.
+const INSTALLED: &str = "
+    SELECT file AS name FROM pg_config, pg_ls_dir(setting) AS file WHERE name = 'PKGLIBDIR' AND file LIKE '%.so'
+     UNION ALL
+    SELECT name || ' ' || default_version FROM pg_available_extensions WHERE default_version IS NOT NULL
+     ORDER BY name";
+
 const PRELOADED: &str = "SELECT current_setting('shared_preload_libraries') AS libraries";
 
 impl Postgres {
@@ -37,10 +46,20 @@ impl Postgres {
         self.ask_databases(Question {
             what,
             sql: MISSING,
-            kind: |it| it.files,
+            kind: |it| Some(it.files.clone()),
             meaning: missing_for_all,
         })
         .await
+    }
+
+    /// The files of extensions that this server has, if [`Self::missing_files`] may not know of a new extension. That is so only
+    /// with many databases.
+    pub async fn installed_files(&self) -> Result<Vec<String>, PostgresError> {
+        const WHAT: &str = "list the files of extensions";
+        if self.databases().await?.len() <= FEW {
+            return Ok(Vec::new());
+        }
+        names(WHAT, &self.query(WHAT, INSTALLED, &[]).await?)
     }
 
     /// The value of `shared_preload_libraries`.
