@@ -13,13 +13,15 @@ pub(crate) async fn findings(consoles: &[Console], stays: impl Fn(&str) -> bool)
         let session = console.connect().await?;
         let most = session.settings(&["max_client_conn"]).await?;
         let most: Option<u64> = most.first().and_then(|(_, value)| value.parse().ok());
-        Ok((console, session.databases().await?, session.clients().await?, most))
+        let sockets = session.sockets().await.unwrap_or_default();
+        Ok((console, session.databases().await?, session.clients().await?, most, sockets))
     });
     let mut found = Vec::new();
-    for (console, databases, used, most) in answers.await.into_iter().flatten() {
+    for (console, databases, used, most, sockets) in answers.await.into_iter().flatten() {
         let place = console.socket().display().to_string();
         found.extend(stopped(&place, &databases, &stays));
         found.extend(most.and_then(|most| resources::clients(&place, used, most)));
+        found.extend(sockets.and_then(|(used, most)| resources::open_files(&place, used, most)));
     }
     found
 }

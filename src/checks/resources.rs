@@ -77,6 +77,16 @@ pub(crate) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
     (used * 100 >= most * MANY_CLIENTS_PERCENT).then(|| Check::Resources.warn(words, remedy))
 }
 
+/// Whether the PgBouncer at `place` soon cannot open another socket. After a pause it needs more than usual.
+pub(crate) fn open_files(place: &str, used: u64, most: u64) -> Option<Finding> {
+    let words = format!(
+        "the PgBouncer {place} has {used} connections to clients and servers, and may open only {most} files"
+    );
+    let remedy = "raise LimitNOFILE in its unit, and restart it";
+    (used * 100 >= most.saturating_mul(MANY_CLIENTS_PERCENT))
+        .then(|| Check::Resources.warn(words, remedy))
+}
+
 /// Whether the file system of `place` has enough space. Too little space prevents the failover only on the primary and
 /// on the target.
 pub(crate) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> Option<Finding> {

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use pgcm_postgres::{observer, terminated::Backend};
-use pgcm_system::span::millis;
+use pgcm_system::{proc, span::millis};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::pgbouncer::{
@@ -101,6 +101,13 @@ impl Session {
     /// The number of clients that PgBouncer compares with `max_client_conn`. It includes sessions on the console.
     pub async fn clients(&self) -> Result<u64, ConsoleError> {
         self.listed("used_clients").await
+    }
+
+    /// How many sockets PgBouncer has for clients and servers, and how many files it may open if that is known.
+    pub async fn sockets(&self) -> Result<Option<(u64, u64)>, ConsoleError> {
+        let most = self.pid.and_then(|pid| proc::open_files_limit(pid.try_into().ok()?));
+        let used = self.clients().await? + self.listed("used_servers").await?;
+        Ok(most.map(|most| (used, most)))
     }
 
     /// The length of one of PgBouncer's lists.

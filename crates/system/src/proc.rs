@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, fs};
 
-use procfs::process::{Process, Stat, Status};
+use procfs::process::{LimitValue, Process, Stat, Status};
 
 /// All process IDs that `/proc` lists now. Empty if `/proc` is not mounted.
 pub fn pids() -> impl Iterator<Item = u32> {
@@ -18,6 +18,14 @@ pub fn runs(pid: u32) -> bool {
 /// How many seconds of a processor's time a process has used. 0 if it has ended.
 pub fn cpu_seconds(pid: u32) -> u64 {
     stat(pid).map_or(0, |it| (it.utime + it.stime) / procfs::ticks_per_second())
+}
+
+/// How many files a process may have open. `None` without a limit, or if it has ended.
+pub fn open_files_limit(pid: u32) -> Option<u64> {
+    match process(pid)?.limits().ok()?.max_open_files.soft_limit {
+        LimitValue::Value(most) => Some(most),
+        LimitValue::Unlimited => None,
+    }
 }
 
 /// The arguments of a process, each followed by a zero. Empty if it has ended.
