@@ -96,9 +96,13 @@ pub trait RestartPostgres: Send + Sync {
 /// A cluster manager whose new primary accepts commits before it has its synchronous standbys.
 #[tonic::async_trait]
 pub trait LateSyncStandby: Send + Sync {
-    /// Makes the next move to `target` give the new primary a synchronous standby sooner. It may change a setting, which a
-    /// supervise of this version restores. `None` forgets an earlier preparation.
-    async fn prepare_sync_standby(&self, target: Option<&str>) -> Result<(), ManagerError>;
+    /// Makes the next move give the new primary a synchronous standby sooner: the one to `target`, or one that the manager has
+    /// begun by itself. Only if it `hastens` may it change a setting, which a supervise of this version restores.
+    async fn prepare_sync_standby(
+        &self,
+        target: Option<&str>,
+        hastens: bool,
+    ) -> Result<(), ManagerError>;
 
     /// For how many standbys commits are meant to wait.
     fn standbys_to_await(&self) -> usize;

@@ -34,8 +34,8 @@ const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
 impl Mover<Postgres> {
     /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
     /// that the move will need. On the primary, first waits until `target` may take over. Returns the sessions that were
-    /// ended for this, also after an error, and how long the checkpoints took. With `hastens`, it also calls
-    /// [`prepare_sync_standby`](crate::manager::ClusterManager::prepare_sync_standby).
+    /// ended for this, also after an error, and how long the checkpoints took. `hastens` is for
+    /// [`prepare_sync_standby`](crate::manager::LateSyncStandby::prepare_sync_standby).
     ///
     /// # Errors
     /// As [`Self::synchronize`], [`Self::catch_up`] and [`Self::checkpoints`].
@@ -51,19 +51,22 @@ impl Mover<Postgres> {
         {
             return (Vec::new(), Err(error));
         }
-        if let Some(late) = self.manager.capabilities().late_sync_standby
-            && let Err(error) = late.prepare_sync_standby(target.filter(|_| hastens)).await
-        {
-            warn!(self.log, "the new primary will have its synchronous standby later";
-                "event" => "move.hasten.fail", "error" => %chain(&*error));
-        }
+        let hasten = async {
+            if let Some(late) = self.manager.capabilities().late_sync_standby
+                && let Err(error) = late.prepare_sync_standby(target, hastens).await
+            {
+                warn!(self.log, "the new primary will have its synchronous standby later";
+                    "event" => "move.hasten.fail", "error" => %chain(&*error));
+            }
+            self.manager.observe().await
+        };
         let left = || limit.saturating_sub(begun.elapsed());
         let ended = Mutex::default();
         let ready = async {
             self.catch_up(left(), &ended).await?;
             self.checkpoints(left()).await
         };
-        let (took, seen) = tokio::join!(ready, self.manager.observe());
+        let (took, seen) = tokio::join!(ready, hasten);
         if target.is_some()
             && took.is_ok()
             && let Ok(moves) = self.moves()
@@ -75,11 +78,11 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Repeats the part of [`Self::prepare`] that does not last, just before the pause. With a `target`, also leaves the
+    /// Repeats the part of [`Self::prepare`] that does not last, just before the pause. If the primary `moves`, also leaves the
     /// standbys little WAL to receive again.
     pub async fn prepare_finally(
         &self,
-        target: Option<&str>,
+        moves: bool,
         limit: Duration,
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let (begun, ended) = (Instant::now(), Mutex::default());
@@ -88,7 +91,7 @@ impl Mover<Postgres> {
                 return self.catch_up(limit, &ended).await.map(|()| Duration::ZERO);
             }
             let took = self.checkpoints(limit).await?;
-            if target.is_some() {
+            if moves {
                 self.begin_segment(limit.saturating_sub(begun.elapsed())).await?;
             }
             Ok(took)

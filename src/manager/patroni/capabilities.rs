@@ -93,14 +93,15 @@ impl MovePrimary for PatroniManager {
         let lacks_hook =
             self.socket.is_none() || self.own_files.missing(&self.api, &dynamic).is_some();
         let lacks_standby =
-            dynamic.stays_synchronous() && !shortcut::is_possible(&cluster, &dynamic, target);
+            dynamic.stays_synchronous() && shortcut::followers(&cluster, target).next().is_none();
         let (seconds, why) = match (lacks_hook, lacks_standby) {
             (false, false) => return None,
             (true, false) => (1, "Patroni's wait for the end of Postgres, without pgcm's hook"),
-            (false, true) => (2, "Patroni's wait before a standby follows the new primary"),
-            (true, true) => {
-                (3, "Patroni's waits for the end of Postgres, and before a standby follows")
-            }
+            (false, true) => (2, "Patroni's wait before it starts the old primary as a standby"),
+            (true, true) => (
+                3,
+                "Patroni's waits for the end of Postgres, and before it starts that as a standby",
+            ),
         };
         Some((Duration::from_secs(seconds), why))
     }
@@ -127,15 +128,23 @@ impl RestartPostgres for PatroniManager {
 
 #[tonic::async_trait]
 impl LateSyncStandby for PatroniManager {
-    async fn prepare_sync_standby(&self, target: Option<&str>) -> Result<(), ManagerError> {
+    async fn prepare_sync_standby(
+        &self,
+        target: Option<&str>,
+        hastens: bool,
+    ) -> Result<(), ManagerError> {
         *self.shortcut.lock() = None;
         if self.is_synchronous_for_now() {
             // Patroni has just named its synchronous standbys.
             tokio::time::sleep(shortcut::RELOAD).await;
         }
-        let Some(target) = target else { return Ok(()) };
-        if shortcut::prepare(&self.api, self.seen().await?, target).await? {
-            *self.shortcut.lock() = Some(target.to_owned());
+        // A Patroni that stops Postgres by itself says `restarting`, unless the primary moves.
+        let moves = async || self.api.own().await.is_ok_and(|own| own.state == "stopping");
+        if hastens
+            && (target.is_some() || moves().await)
+            && shortcut::prepare(&self.api, self.seen().await?, target).await?
+        {
+            *self.shortcut.lock() = target.map(str::to_owned);
         }
         Ok(())
     }

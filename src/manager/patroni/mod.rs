@@ -4,6 +4,7 @@ pub mod answers;
 pub mod api;
 mod asynchronous;
 mod capabilities;
+mod follower;
 pub mod hook;
 mod hook_setting;
 mod kept_slots;
@@ -208,6 +209,7 @@ impl ClusterManager for PatroniManager {
         let (api, postgres) = (Arc::clone(&self.api), Arc::clone(&self.postgres));
         let mut tasks: Vec<(_, Task)> = vec![
             ("redundancy", Box::pin(redundancy::run(api, postgres, context.clone()))),
+            ("follower", Box::pin(follower::run(Arc::clone(&self), context.clone()))),
             ("restore", Box::pin(restore::run(Arc::clone(&self), context.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {

@@ -16,6 +16,7 @@ use crate::manager::{
     patroni::{
         answers::{Cluster, Dynamic},
         api::Api,
+        members::runs,
     },
 };
 
@@ -111,6 +112,7 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
 
 /// Whether an acknowledged commit survives the loss of the primary, as far as the operator wants that.
 fn is_safe(cluster: &Cluster, dynamic: &Dynamic) -> bool {
-    cluster.members.iter().filter(|member| member.is_synchronous()).count()
-        >= dynamic.wanted_standbys()
+    // In quorum mode the old primary is a member of the quorum before it has started again.
+    let standbys = cluster.members.iter().filter(|it| it.is_synchronous() && runs(it));
+    standbys.count() >= dynamic.wanted_standbys()
 }

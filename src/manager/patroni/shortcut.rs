@@ -2,7 +2,8 @@
 //!
 //! While Patroni's request to move exists, each standby except the target sleeps for two seconds before it follows the new
 //! primary. But once the old primary stops, the request is not needed if the target is the only synchronous standby: no
-//! other member may win the election. So pgcm withdraws it then.
+//! other member may win the election. So pgcm withdraws it then. In all other cases the [`follower`](super::follower) acts
+//! in the place of the sleeping Patroni, which takes a little longer.
 //!
 //! The new primary would name its standby only a second after the promotion. With `synchronous_mode_strict`, commits wait
 //! for any standby from the beginning. So that setting is on during the move.
@@ -24,7 +25,7 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use crate::{
     manager::patroni::{
-        answers::{BeforeStrict, Cluster, Dynamic},
+        answers::{BeforeStrict, Cluster, Dynamic, Member},
         api::{Api, BRIEF, PatroniError},
         members::{cascades, runs},
         values::is_on,
@@ -41,20 +42,28 @@ pub(super) const RELOAD: Duration = Duration::from_millis(1300);
 /// Without the hook, Patroni needs a second to notice that Postgres has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Whether only `target` can win an election, and another standby could follow it at once.
-pub(super) fn is_possible(cluster: &Cluster, dynamic: &Dynamic, target: &str) -> bool {
-    let mut synchronous = cluster.members.iter().filter(|it| it.is_synchronous());
-    let is_alone =
-        synchronous.next().is_some_and(|it| it.name == target) && synchronous.next().is_none();
+/// The members that could be the synchronous standby of `target` at once. The old primary cannot: Patroni starts it only two
+/// seconds after it has released the leader lock.
+pub(super) fn followers<'a>(
+    cluster: &'a Cluster,
+    target: &'a str,
+) -> impl Iterator<Item = &'a Member> {
     let cascades = cascades(cluster);
-    let mut others = cluster.members.iter().filter(|it| it.role == "replica" && runs(it));
-    // A member that is never promoted sleeps in any case.
-    let has_other = others.any(|it| {
-        it.tags.allow_synchronous()
-            && it.tags.against_promotion().is_none()
+    cluster.members.iter().filter(move |it| {
+        (it.role == "replica" || it.is_synchronous())
+            && it.name != target
+            && runs(it)
+            && it.tags.allow_synchronous()
             && !cascades.iter().any(|one| one.standby.name == it.name)
-    });
-    is_on(&dynamic.synchronous_mode) && dynamic.stays_synchronous() && is_alone && has_other
+    })
+}
+
+/// Whether only `target` can win an election, and another standby would follow it at once without the request.
+fn can_withdraw(cluster: &Cluster, target: &str) -> bool {
+    let synchronous = cluster.members.iter().filter(|it| it.is_synchronous()).map(|it| &it.name);
+    // A member that is never promoted sleeps in any case.
+    synchronous.eq([target])
+        && followers(cluster, target).any(|it| it.tags.against_promotion().is_none())
 }
 
 /// Whether this `version` of Patroni stops waiting for any standby when the setting is switched off. Older ones leave
@@ -64,18 +73,24 @@ fn can_leave_strict_mode(version: &str) -> bool {
     (&[3, 3, 7][..]..&[4]).contains(&&numbers[..]) || numbers[..] >= [4, 0, 6][..]
 }
 
-/// Switches the setting on if the shortcut to `target` is possible. Returns whether it is.
+/// Switches the setting on if another standby can follow the `target`. Without a `target`, Patroni chooses a synchronous standby.
+/// Returns whether the request for the move can be withdrawn.
 pub(super) async fn prepare(
     api: &Api,
     (cluster, dynamic): (Cluster, Dynamic),
-    target: &str,
+    target: Option<&str>,
 ) -> Result<bool, PatroniError> {
-    let member = cluster.members.iter().find(|it| it.name == target);
-    let Some(member) = member.filter(|_| is_possible(&cluster, &dynamic, target)) else {
+    let is_it = |it: &&Member| target.map_or(it.is_synchronous(), |name| it.name == name);
+    // In quorum mode, Patroni promotes with the standbys of the old primary.
+    let helps = is_on(&dynamic.synchronous_mode) && dynamic.stays_synchronous();
+    let member = cluster.members.iter().find(is_it);
+    let Some(member) = member.filter(|it| helps && followers(&cluster, &it.name).next().is_some())
+    else {
         return Ok(false);
     };
+    let can_withdraw = can_withdraw(&cluster, &member.name);
     if dynamic.is_strict() {
-        return Ok(true);
+        return Ok(can_withdraw);
     }
     let own = api.other(&member.api_url, BRIEF).await.unwrap_or_default();
     if !own.patroni["version"].as_str().is_some_and(can_leave_strict_mode) {
@@ -87,7 +102,7 @@ pub(super) async fn prepare(
     };
     api.configure(&json!({"synchronous_mode_strict": true, KEY: format::marked(&before)})).await?;
     sleep(RELOAD).await;
-    Ok(true)
+    Ok(can_withdraw)
 }
 
 /// Withdraws the request for one move, at most once.

@@ -60,3 +60,26 @@ async fn clients_continue_if_the_other_standby_never_follows() {
     assert_eq!((seen.errors.len(), seen.lost(&cluster).await), (0, 0), "{seen} {report}");
     is_strict(&cluster, false).await;
 }
+
+#[tokio::test]
+async fn the_other_standby_follows_while_its_patroni_sleeps_and_nothing_of_that_stays() {
+    let cluster = Cluster::whole().await;
+    let other = &Roles::of(&cluster.status().await).unwrap().other;
+    let begun = cluster.shell(other, "date +@%s").await;
+    let load = Load::start(&cluster, CLIENTS).await;
+    cluster.shell(other, "patronictl switchover --force | grep Successfully").await;
+    load.flows().await;
+    let seen = load.stop_and_print("moved by patronictl").await;
+    assert_eq!((seen.errors.len(), seen.lost(&cluster).await), (0, 0), "{seen}");
+
+    let order = format!(
+        "journalctl --since {} | grep -oE 'patroni.follow.done|following a different leader' | uniq | paste -sd,",
+        begun.trim()
+    );
+    let order = async || cluster.shell(other, &order).await.trim().to_owned();
+    let expected = "patroni.follow.done,following a different leader";
+    eventually("supervise was first", async || equal(order().await, expected.to_owned())).await;
+    let left = "! grep primary_conninfo /var/lib/postgresql/*/main/postgresql.auto.conf && [ $(wc -l < ~postgres/pgpass) = 1 ]";
+    cluster.shell(other, left).await;
+    is_strict(&cluster, false).await;
+}

@@ -27,6 +27,7 @@ pub mod start_test;
 pub mod supplies;
 pub mod synchronous_commit;
 mod unlogged;
+mod upstream;
 pub mod walsenders;
 
 use std::{

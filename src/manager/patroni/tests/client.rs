@@ -50,7 +50,7 @@ async fn a_patroni_that_would_stay_strict_is_not_made_strict() {
         let (api, config) =
             (Api::new(&settings).expect("no files"), dynamic(r#"{"synchronous_mode": true}"#));
         let is_possible =
-            shortcut::prepare(&api, (cluster, config), "pg02").await.expect("answered");
+            shortcut::prepare(&api, (cluster, config), Some("pg02")).await.expect("answered");
         assert_eq!(
             (is_possible, is_changed.load(Ordering::SeqCst)),
             (is_safe, is_safe),
