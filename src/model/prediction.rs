@@ -1,7 +1,7 @@
 //! Predicts for how long clients would wait in a planned failover. No IO.
 //!
-//! The constants are rounded from the rows of `docs/concepts/benchmarks.md`. Machines differ much more than that, so the
-//! earlier moves of a cluster correct the result.
+//! The constants are estimates for a typical server. Machines differ much, so the earlier moves of a cluster correct the parts
+//! that depend on them.
 
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ const WRITTEN_BYTES_PER_MS: f64 = 100_000.0;
 const BUFFER_BYTES_PER_MS: f64 = 20_000_000.0;
 /// How many earlier moves correct the result.
 const EARLIER: usize = 5;
+/// No machine is faster than this. A shorter wait had fewer round trips, or less idle time.
+const LEAST_RATIO: f64 = 0.25;
 
 /// What one agent adds to the wait. Each fills in what it knows, and an older one nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,8 +49,8 @@ pub struct Prediction {
     pub earlier_moves: usize,
     /// The parts that depend on the machines, before that correction. Later predictions compare it with the real wait.
     pub work_ms: u64,
-    /// The part that does not.
-    pub idle_ms: u64,
+    /// The parts that do not: round trips, and what the cluster manager sleeps.
+    pub fixed_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,11 +72,6 @@ impl Prediction {
             + sum(|it| it.buffer_bytes) / BUFFER_BYTES_PER_MS;
         let work = [
             ("move", "the work of the cluster manager and Postgres".to_owned(), MOVE_MS),
-            (
-                "network",
-                format!("round trips of {round_trip_ms:.1} ms"),
-                ROUND_TRIPS * round_trip_ms,
-            ),
             ("logins", format!("the logins of the pools ({pools})"), LOGIN_MS * pools),
             (
                 "checkpoint",
@@ -92,17 +89,16 @@ impl Prediction {
             what,
             ms: ms as u64,
         };
-        let mut parts = Vec::from(work.map(|(name, what, ms)| part((name, what, ms * correction))));
+        let network = format!("round trips of {round_trip_ms:.1} ms");
+        let mut parts = vec![part(("network", network, ROUND_TRIPS * round_trip_ms))];
         let idle = costs.iter().find(|it| it.idle_ms > 0);
         parts.extend(idle.map(|it| part(("idle", it.idle_reason.clone(), it.idle_ms as f64))));
+        let sum = |parts: &[Part]| parts.iter().fold(0, |sum, it| it.ms.saturating_add(sum));
+        let fixed_ms = sum(&parts);
+        parts.extend(work.map(|(name, what, ms)| part((name, what, ms * correction))));
+        parts.retain(|it| it.ms > 0);
         parts.sort_by_key(|it| std::cmp::Reverse(it.ms));
-        Self {
-            wait_ms: parts.iter().fold(0, |sum, it| it.ms.saturating_add(sum)),
-            parts,
-            earlier_moves: ratios.len(),
-            work_ms,
-            idle_ms: idle.map_or(0, |it| it.idle_ms),
-        }
+        Self { wait_ms: sum(&parts), parts, earlier_moves: ratios.len(), work_ms, fixed_ms }
     }
 }
 
@@ -110,8 +106,8 @@ impl Prediction {
 fn ratio(change: &Change) -> Option<f64> {
     let is_done = change.kind == Kind::Planned && change.outcome == "done";
     let predicted = change.prediction.as_ref().filter(|it| is_done && it.work_ms > 0)?;
-    let worked_ms = change.clients_waited_ms?.checked_sub(predicted.idle_ms)?;
-    Some(worked_ms as f64 / predicted.work_ms as f64)
+    let worked_ms = change.clients_waited_ms?.saturating_sub(predicted.fixed_ms);
+    Some(LEAST_RATIO.max(worked_ms as f64 / predicted.work_ms as f64))
 }
 
 #[cfg(test)]
@@ -137,9 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn earlier_moves_correct_the_work_but_not_the_idle_time_and_one_outlier_does_not_count() {
-        let costs = Costs { idle_ms: 2_000, ..Costs::default() };
-        let first = Prediction::new(&[&costs], Duration::ZERO, &[]);
+    fn earlier_moves_correct_the_work_but_not_the_network_or_the_idle_time_and_one_outlier_does_not_count()
+     {
+        let round_trip = Duration::from_secs_f64(1.0 / ROUND_TRIPS);
+        let costs = Costs { idle_ms: 1_000, ..Costs::default() };
+        let first = Prediction::new(&[&costs], round_trip, &[]);
         assert_eq!((first.wait_ms, first.earlier_moves), (2_400, 0));
         let past = |(outcome, waited_ms): (&str, u64)| {
             let (kind, outcome, prediction) =
@@ -155,7 +153,8 @@ mod tests {
         };
         let history =
             [("done", 9_000), ("put_back", 25_000), ("done", 3_200), ("done", 3_200)].map(past);
-        let next = Prediction::new(&[&costs], Duration::ZERO, &history);
+        let next = Prediction::new(&[&costs], round_trip, &history);
         assert_eq!((next.wait_ms, next.earlier_moves, next.work_ms), (3_200, 3, 400));
+        assert_eq!(Vec::from_iter(next.parts.iter().map(|it| it.ms)), [1_200, 1_000, 1_000]);
     }
 }

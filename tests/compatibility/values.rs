@@ -142,6 +142,7 @@ fn plan() -> Plan {
         move_timeout_ms: 1,
         pacemaker_timeout_ms: 1,
         prepare_timeout_ms: 1,
+        warm_timeout_ms: 1,
         verify_timeout_ms: 1,
         expected: Some(Expected { failovers: 1, clients_held: spread(), steps }),
         prediction: Some(Prediction::new(&[], Duration::ZERO, &[])),

@@ -208,8 +208,13 @@ fn planned(page: &mut Page, plan: &Plan) {
             limit,
         ),
     };
+    let warm = if plan.warm_timeout_ms > 0 { " and warming" } else { "" };
     for (name, what, limit_ms) in [
-        ("prepare", "replay on the target, CHECKPOINT on both", plan.prepare_timeout_ms),
+        (
+            "prepare",
+            &*format!("replay{warm} on the target, CHECKPOINT on both"),
+            plan.prepare_timeout_ms,
+        ),
         ("pause", &format!("{agents}; {how}"), pause_ms),
         ("move", "until the new primary is published", plan.move_timeout_ms),
         ("resume", "each as soon as it follows; the whole pause", plan.pause_expiry_ms),

@@ -161,6 +161,8 @@ pub struct Plan {
     /// `move_timeout_ms` under its former name.
     pub pacemaker_timeout_ms: u64,
     pub prepare_timeout_ms: u64,
+    /// For how long the target may read hot pages. Zero if it would not.
+    pub warm_timeout_ms: u64,
     pub verify_timeout_ms: u64,
     /// The durations to expect, from past failovers. None if there were none.
     pub expected: Option<Expected>,
@@ -193,6 +195,7 @@ impl Plan {
             move_timeout_ms: millis(options.move_timeout),
             pacemaker_timeout_ms: millis(options.move_timeout),
             prepare_timeout_ms: millis(options.prepare_timeout),
+            warm_timeout_ms: millis(options.warm_timeout),
             verify_timeout_ms: millis(options.verify_timeout),
             expected: facts.expected.clone(),
             prediction: facts.prediction.clone(),
