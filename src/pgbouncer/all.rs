@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{
     TryFutureExt,
-    future::{join, join_all},
+    future::{OptionFuture, join, join_all},
 };
 use tokio::time::timeout;
 
@@ -24,6 +24,9 @@ const STEP: Duration = Duration::from_millis(20);
 pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
 /// A pool that has logged in within this time may still be growing, and begin another login at any moment.
 const GROWS: Duration = Duration::from_millis(150);
+
+/// The list of so many pools fits into the buffer of a socket. PgBouncer would send its answer to PAUSE ahead of the rest.
+const LISTED_AT_ONCE: u64 = 500;
 
 /// A process that failed or gave a wrong answer.
 #[derive(Debug)]
@@ -97,7 +100,7 @@ async fn pause_one(
     end: Instant,
 ) -> Result<(), ConsoleError> {
     let (asker, session) = tokio::try_join!(console.connect(), console.connect())?;
-    asker.check_resumes().await?;
+    let ((), pools) = tokio::try_join!(asker.check_resumes(), session.listed("pools"))?;
     let logins_until = terms.login_limit.map_or(end, |it| Instant::now() + it.min(terms.limit / 2));
     if !logins_end(&asker, |_| true, logins_until).await? && terms.login_limit.is_none() {
         return Err(late());
@@ -113,6 +116,7 @@ async fn pause_one(
         terms.ended_logins.fetch_add(pools.iter().map(|it| it.logins).sum(), Ordering::Relaxed)
     });
     // Both are sent at once, so that no login begins in between.
+    let count_logins = OptionFuture::from((pools <= LISTED_AT_ONCE).then_some(count_logins));
     let pause = join(count_logins, asker.pause(left(end).ok_or_else(late)?));
     let answer = tokio::select! {
         biased;

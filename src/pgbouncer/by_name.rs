@@ -16,6 +16,8 @@ use pgcm_system::poll::Poller;
 
 /// Each database needs a session of the console while it is being paused, and those count as clients.
 const AT_ONCE: usize = 16;
+/// So many commands are sent at once. PgBouncer closes a console if they exceed its buffer of 4 kB, or if it cannot send an answer.
+const PIPELINED: usize = 32;
 /// How long [`kill`] waits for a moment in which no client logs in.
 const CLIENT_LOGIN_LIMIT: Duration = Duration::from_millis(200);
 /// The longest argument of a command on the console, in bytes and with its quotes.
@@ -46,17 +48,10 @@ pub async fn prepare(
         Err(ConsoleError::NotThere { .. } | ConsoleError::ShuttingDown) => return Ok(Vec::new()),
         session => session?,
     };
-    let known = async || {
-        let mut all = session.databases().await?;
-        all.retain(|it| is_addressable(&it.name) && names.contains(&it.name));
-        Ok(all)
-    };
-    let databases = known().await?;
-    if databases.iter().all(|it| it.min_pool_size == 0) {
-        return Ok(databases);
-    }
     session.drop_minimum().await?;
-    known().await
+    let mut all = session.databases().await?;
+    all.retain(|it| is_addressable(&it.name) && names.contains(&it.name));
+    Ok(all)
 }
 
 /// Makes new queries of the databases `names` wait, and does not wait for their transactions. Their logins to Postgres may
@@ -183,9 +178,12 @@ pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleEr
     // A new process has no paused database.
     let Some(session) = console.connect_if_running().await? else { return Ok(()) };
     // `SHOW DATABASES` cannot tell which are paused: an idle database of the entry `*` is missing there, and keeps its pause.
-    let asked = names.iter().filter(|it| is_addressable(it)).map(|it| session.named("RESUME", it));
-    let mut result = Ok(());
-    for answer in join_all(asked).await {
+    let names = Vec::from_iter(names.iter().filter(|it| is_addressable(it)));
+    let (mut answers, mut result) = (Vec::new(), Ok(()));
+    for some in names.chunks(PIPELINED) {
+        answers.extend(join_all(some.iter().map(|it| session.named("RESUME", it))).await);
+    }
+    for answer in answers {
         match answer {
             Ok(()) | Err(ConsoleError::NotPaused | ConsoleError::ShuttingDown) => {}
             Err(ConsoleError::Refused { message, .. }) if message.contains("no such database") => {}

@@ -83,13 +83,15 @@ impl Session {
     /// the caller must check the result.
     pub async fn reload(&self) -> Result<(), ConsoleError> {
         let mut all = self.overrides.all.lock().await;
-        let again = all.iter_mut().map(|(setting, it)| async move {
-            let (own, _) = tokio::join!(biased; self.value(*setting), self.set(*setting, it.value));
-            it.own = own.ok().flatten().filter(|own| *own != it.value).unwrap_or(it.own);
+        let again = all.iter().map(|(setting, it)| async move {
+            tokio::join!(biased; self.value(*setting), self.set(*setting, it.value)).0
         });
         // All are sent at once, so that PgBouncer has no time to act on the values of its files.
-        let (answer, replaced) = tokio::join!(biased; self.run("RELOAD"), join_all(again));
-        if !replaced.is_empty() {
+        let (answer, owns) = tokio::join!(biased; self.run("RELOAD"), join_all(again));
+        if answer.is_ok() && !all.is_empty() {
+            for (it, own) in all.values_mut().zip(owns) {
+                it.own = own.ok().flatten().unwrap_or(it.own);
+            }
             self.overrides.remember(&all);
         }
         answer.map(drop)

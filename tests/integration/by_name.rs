@@ -170,3 +170,14 @@ async fn min_pool_size_makes_no_client_of_a_held_database_fail() {
     eventually("the setting is back", async || equal(minimum().await, 2)).await;
     assert_eq!(pauser.served("a", hang_limit()).await.unwrap().unserved, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thousand_databases_with_long_names_all_flow_again() {
+    let names = Vec::from_iter((0..1_000).map(|it| format!("{it:0>60}")));
+    let entries = String::from_iter(names.iter().map(|it| format!("{it} = host=127.0.0.9\n")));
+    let pgbouncer = start_pgbouncer_with(&format!("[databases]\n{entries}"), "").await;
+    by_name::pause(&pgbouncer.console(), &names, None).await.unwrap();
+    assert_eq!(paused(&pgbouncer).await.len(), names.len());
+    by_name::resume(&pgbouncer.console(), &names).await.unwrap();
+    assert_eq!(paused(&pgbouncer).await, [""; 0]);
+}

@@ -131,7 +131,9 @@ fn answer(command: &str, state: &Mutex<State>) -> Vec<u8> {
             rows(&["key", "value"], &pairs)
         }
         "SHOW LISTS" => {
-            rows(&["list", "items"], &[["used_clients", "1"].map(str::to_owned).to_vec()])
+            let lists = ["used_clients", "used_servers", "pools"]
+                .map(|it| vec![it.to_owned(), "1".to_owned()]);
+            rows(&["list", "items"], &lists)
         }
         "SHOW DATABASES" => rows(
             &["name", "host", "port", "paused", "disabled"],

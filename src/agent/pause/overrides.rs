@@ -14,9 +14,10 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut status = inner.status.subscribe();
     loop {
-        inner.restore_settings().await;
-        // Without a replaced setting this asks nobody.
+        // The wait is first, because a new process has yet to read which databases are held.
         let _ = timeout(AGAIN, status.changed()).await;
+        // Without a replaced setting this asks nobody.
+        inner.restore_settings().await;
     }
 }
 
