@@ -90,6 +90,17 @@ async fn a_planned_failover_is_no_outage_and_the_new_primary_is_watched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_primary_is_watched_before_a_pool_has_logged_in_there() {
+    let (stage, _client) = watched("10m").await;
+    assert_eq!(stage.other_coordinator().ends().await.0, 0, "{}", stage.logs());
+    let is_watched =
+        async || stage.log_of("app01/proxy").matches("proxy.outage.watch").count() == 2;
+    eventually("the proxy watches the new primary", is_watched).await;
+    stage.director.stop_primary().await;
+    are_held(&stage, &["app"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_postgres_on_the_machine_of_the_primary_is_held_by_itself() {
     let (mut stage, client) = watched("10m").await;
     let (other, template) = (start_postgres().await, stage.path("app01-template"));

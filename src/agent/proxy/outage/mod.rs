@@ -149,7 +149,7 @@ impl Outages {
 
     /// Holds the clients of the primary's Postgres at `port` each time that it is gone. It never ends.
     async fn watch(&self, port: u16) {
-        let (mut calm_until, mut returned) = (Instant::now(), None);
+        let (mut calm_until, mut returned, mut last) = (Instant::now(), None, None);
         loop {
             let primary = self.proxy.borrow().address;
             let Some(primary) = primary else {
@@ -157,9 +157,10 @@ impl Outages {
                 continue;
             };
             let server = SocketAddr::new(primary, port);
+            let is_new = last.replace(server).is_some_and(|it| it != server);
             let why = tokio::select! {
                 () = self.has_left(primary) => continue,
-                gone = self.until_gone(server, returned.take() == Some(server), calm_until) => gone,
+                gone = self.until_gone(server, [returned.take() == Some(server), is_new], calm_until) => gone,
             };
             returned = (self.hold(server, why).await == End::Returned).then_some(server);
             if returned.is_some() && why == Gone::Silent {
@@ -178,15 +179,18 @@ impl Outages {
 
     /// Returns once `server` is gone. Watches only while PgBouncer is connected, and [`RENEWED`] longer, so an unused
     /// primary has no watchers. A server that was never reached holds nobody; one that has just returned `was_reached`.
+    /// One that `is_new` is watched at once if it has pools, because those are about to log in.
     async fn until_gone(
         &self,
         server: SocketAddr,
-        mut was_reached: bool,
+        [mut was_reached, mut is_new]: [bool; 2],
         calm_until: Instant,
     ) -> Gone {
         let (mut was_connected, mut is_announced) = (true, false);
         loop {
-            let is_connected = self.served(server).await.is_connected;
+            let served = self.served(server).await;
+            let is_connected = served.is_connected
+                || (std::mem::take(&mut is_new) && !served.databases.is_empty());
             // A hold closes PgBouncer's connections, and so does a server that has stopped just now.
             let is_used = is_connected || (was_reached && was_connected);
             was_connected = is_connected;
