@@ -52,9 +52,11 @@ async fn follow(manager: &PatroniManager, context: &TaskContext) -> Result<(), M
     }
     let cluster = cluster?;
     let Some((leader, port)) = leader_of(&cluster, &manager.node) else { return Ok(()) };
-    let Some(pairs) = redirected(&known, &leader.host, port) else { return Ok(()) };
+    // The zero is the difference that Patroni finds. Most versions ignore the password file while the standby streams.
+    let port = format!("0{port}");
+    let Some(pairs) = redirected(&known, &leader.host, &port) else { return Ok(()) };
     if let Some(file) = conninfo::get(&known, "passfile") {
-        postgres.extend_password_file(&file, &leader.host, port).await?;
+        postgres.extend_password_file(&file, &leader.host, &port).await?;
     }
     postgres.set_upstream(pairs).await?;
     info!(context.log, "pointed this standby at the new primary"; "event" => "patroni.follow.done", "to" => &leader.name);
@@ -71,19 +73,17 @@ fn leader_of<'a>(cluster: &'a Cluster, node: &str) -> Option<(&'a Member, u16)> 
 }
 
 /// The connection string `known` with another server. `None` if it has that one already, or a password that Postgres may log.
-fn redirected(known: &str, host: &str, port: u16) -> Option<Vec<(String, String)>> {
+fn redirected(known: &str, host: &str, port: &str) -> Option<Vec<(String, String)>> {
     let mut pairs = conninfo::pairs(known)?;
     let value = |key| conninfo::get(known, key);
-    let is_there = value("host")? == host && value("port")?.parse() == Ok(port);
+    let is_there = value("host")? == host && value("port")?.parse::<u16>() == port.parse();
     if is_there || pairs.iter().any(|(key, _)| conninfo::is_secret(key)) {
         return None;
     }
-    // The difference that Patroni finds is the additional line of the password file, or else this zero.
-    let zero = if value("passfile").is_some() { "" } else { "0" };
     for (key, value) in &mut pairs {
         match key.as_str() {
             "host" => host.clone_into(value),
-            "port" => *value = format!("{zero}{port}"),
+            "port" => port.clone_into(value),
             _ => {}
         }
     }
@@ -95,21 +95,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_server_changes_and_patroni_will_see_a_difference() {
+    fn only_the_server_changes_and_no_password_is_written() {
         for (known, expected) in [
             (
                 "user=r passfile=/p host=pg01 port=5432 sslmode=prefer",
-                Some("user=r passfile=/p host=pg02 port=5433 sslmode=prefer"),
+                Some("user=r passfile=/p host=pg02 port=05433 sslmode=prefer"),
             ),
             (
                 "user=r host=pg01 port=5432 sslcert=/c",
                 Some("user=r host=pg02 port=05433 sslcert=/c"),
             ),
-            ("user=r host=pg02 port=05433", None),
+            ("user=r host=pg02 port=5433", None),
             ("user=r passfile=/p host=pg01 port=5432 sslpassword=secret", None),
             ("postgresql://pg01", None),
         ] {
-            assert_eq!(redirected(known, "pg02", 5433).map(conninfo::joined).as_deref(), expected);
+            assert_eq!(
+                redirected(known, "pg02", "05433").map(conninfo::joined).as_deref(),
+                expected
+            );
         }
     }
 

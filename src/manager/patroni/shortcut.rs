@@ -92,9 +92,11 @@ pub(super) async fn prepare(
     if dynamic.is_strict() {
         return Ok(can_withdraw);
     }
-    let own = api.other(&member.api_url, BRIEF).await.unwrap_or_default();
-    if !own.patroni["version"].as_str().is_some_and(can_leave_strict_mode) {
-        return Ok(false);
+    for member in cluster.members.iter().filter(is_it) {
+        let own = api.other(&member.api_url, BRIEF).await.unwrap_or_default();
+        if !own.patroni["version"].as_str().is_some_and(can_leave_strict_mode) {
+            return Ok(false);
+        }
     }
     let before = BeforeStrict {
         synchronous_mode_strict: dynamic.synchronous_mode_strict,

@@ -18,10 +18,10 @@ const LOST: &str = "
 /// leaves the server, or is part of a statement that it may log.
 const READ_PASSWORDS: &str = r"
     SELECT set_config('pgcm.passwords', rtrim(lines, E'\n') || E'\n' || $2 || substring(lines FROM ':\*:[^\n]*'), false) IS NULL
-      FROM pg_read_file($1) AS lines";
+      FROM pg_read_file($1) AS lines WHERE lines ~ ':\*:'";
 const PASSWORDS: &str = r"SELECT unnest(string_to_array(current_setting('pgcm.passwords'), E'\n'))";
-/// With these options COPY escapes nothing.
-const VERBATIM: &str = r"FORMAT csv, DELIMITER E'\x01', QUOTE E'\x02'";
+/// With these options COPY escapes and converts nothing.
+const VERBATIM: &str = r"FORMAT csv, DELIMITER E'\x01', QUOTE E'\x02', ENCODING 'SQL_ASCII'";
 
 impl Postgres {
     /// The `primary_conninfo` of a standby that does not stream. `None` for any other server.
@@ -29,21 +29,24 @@ impl Postgres {
         Ok(self.all("say whether it streams", LOST, &[]).await?.pop())
     }
 
-    /// Adds a line for `host` and `port` to the password `file`, with the user and the password of its first line.
+    /// Adds a line for `host` and `port` to the password `file`, with the user and the password of its first line. A file without
+    /// such a line stays as it is.
     pub async fn extend_password_file(
         &self,
         file: &str,
         host: &str,
-        port: u16,
+        port: &str,
     ) -> Result<(), PostgresError> {
         let (what, limit) = ("extend its password file", self.options.query_timeout);
         let server = format!("{}:{port}", host.replace(':', r"\:"));
         let work = async {
             let (client, failed) = (self.connect(limit).await?, |source| refused(what, source));
-            client
+            let read = client
                 .query_typed(READ_PASSWORDS, &[(&file, Type::TEXT), (&server, Type::TEXT)])
-                .await
-                .map_err(failed)?;
+                .await;
+            if read.map_err(failed)?.is_empty() {
+                return Ok(());
+            }
             client
                 .batch_execute(&format!("COPY ({PASSWORDS}) TO {} ({VERBATIM})", literal(file)))
                 .await
