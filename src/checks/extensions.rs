@@ -23,8 +23,11 @@ pub(crate) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
 /// With many databases, the target knows only which extensions they used some minutes ago. That is enough if it has all files.
 pub(super) fn only_on_primary(old: &Agent, new: &Agent) -> Option<Finding> {
     let there = &new.inventory.extension_files;
-    let lacking =
-        old.inventory.extension_files.iter().filter(|it| !there.is_empty() && !there.contains(it));
+    let lacking = old
+        .inventory
+        .extension_files
+        .iter()
+        .filter(|it| !there.is_empty() && !there.iter().any(|file| serves_for(file, it)));
     let lacking = Vec::from_iter(lacking.take(5).map(String::as_str));
     let words = format!(
         "whether one of the many databases has just begun to use an extension that {} lacks, such as {}: install the same \
@@ -34,6 +37,18 @@ pub(super) fn only_on_primary(old: &Agent, new: &Agent) -> Option<Finding> {
         old.host
     );
     (!lacking.is_empty()).then(|| Finding::unchecked(words).on(&new.host))
+}
+
+/// Whether a `file` is the `wanted` one or a newer one. Each is a library, or an extension and its version.
+fn serves_for(file: &str, wanted: &str) -> bool {
+    let parts = |text: &str| {
+        let (name, version) = text.rsplit_once(' ').unwrap_or((text, ""));
+        let numbers =
+            version.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse().ok());
+        (name.to_owned(), numbers.collect::<Vec<u64>>())
+    };
+    let ((name, version), (wanted, least)) = (parts(file), parts(wanted));
+    name == wanted && version >= least
 }
 
 /// Checks that the `new` primary preloads the libraries of the `old` one. Queries that need another one fail.
@@ -53,4 +68,22 @@ fn libraries(setting: &str) -> Vec<&str> {
     let libraries = setting.split(',').map(|library| library.trim_matches([' ', '"']));
     let libraries = libraries.map(|library| library.trim_start_matches("$libdir/"));
     libraries.filter(|library| !library.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_extension_serves_for_an_older_one() {
+        for (file, wanted, serves) in [
+            ("postgis 3.4.10", "postgis 3.4.2", true),
+            ("postgis 3.4.1", "postgis 3.4.2", false),
+            ("postgis_raster 3.5", "postgis 3.4", false),
+            ("postgis-3.so", "postgis-3.so", true),
+            ("timescaledb-2.18.so", "timescaledb-2.17.so", false),
+        ] {
+            assert_eq!(serves_for(file, wanted), serves, "{file} {wanted}");
+        }
+    }
 }

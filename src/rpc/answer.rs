@@ -79,7 +79,7 @@ mod tests {
         let answers = printable((health, check, ended, moved, prepared)).expect("valid");
         // Debug output shows every field, and doubles each backslash.
         let all = format!("{answers:?}");
-        assert_eq!(all.matches("all is well").count(), 45, "{all}");
-        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 45, "{all}");
+        assert_eq!(all.matches("all is well").count(), 46, "{all}");
+        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 46, "{all}");
     }
 }

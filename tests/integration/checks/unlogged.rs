@@ -55,22 +55,45 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_chang
             .await
             .expect("made");
     }
+    // As on a file system of its own, where Postgres may not enter `lost+found`.
+    let space = crate::support::process::directory();
+    std::fs::write(space.path().join("stray"), "").expect("written");
+    let tablespace = format!("CREATE TABLESPACE apart LOCATION '{}'", space.path().display());
+    sql.batch_execute(&tablespace).await.expect("made");
     create("zebra", "CREATE UNLOGGED TABLE seen (n int)").await;
+    // Its work would change the directories.
+    for statement in ["ALTER SYSTEM SET autovacuum = off", "SELECT pg_reload_conf()"] {
+        sql.batch_execute(statement).await.expect(statement);
+    }
     let asked = Postgres::new(server.options());
     asked.learn_due_catalogs().await.expect("learnt");
+    let slow = connect(server.port, "tenant48").await.expect("connected");
+    // The time of a directory has whole seconds.
+    let next_second = || tokio::time::sleep(std::time::Duration::from_millis(1_100));
+    next_second().await;
+    asked.learn_due_catalogs().await.expect("learnt");
+    slow.batch_execute("BEGIN; CREATE UNLOGGED TABLE slow AS SELECT 1").await.expect("made");
+    next_second().await;
+    // This look finds the file, but not yet its table.
+    asked.learn_due_catalogs().await.expect("learnt");
+    slow.batch_execute("COMMIT").await.expect("committed");
     let zebra = connect(server.port, "zebra").await.expect("connected");
     zebra.batch_execute("INSERT INTO seen VALUES (1)").await.expect("inserted");
-    // The time of a directory has whole seconds.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let changed = connect(server.port, "tenant49").await.expect("connected");
-    changed.batch_execute("CREATE UNLOGGED TABLE late AS SELECT 1").await.expect("made");
+    changed
+        .batch_execute("CREATE UNLOGGED TABLE late TABLESPACE apart AS SELECT 1")
+        .await
+        .expect("made");
     create("zoo", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
     // Any session there would fail, and count as a database that has not passed.
-    let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname ~ '^(tenant|zebra)' AND datname <> 'tenant49'";
+    let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname ~ '^(tenant|zebra)' AND datname !~ '4[89]'";
     sql.batch_execute(closed).await.expect("set");
 
     let survey = asked.for_checks().unlogged_tables().await.expect("an answer");
-    assert_eq!(survey.found, ["tenant49.public.late", "zebra.public.seen", "zoo.public.seen"]);
+    assert_eq!(
+        survey.found,
+        ["tenant48.public.slow", "tenant49.public.late", "zebra.public.seen", "zoo.public.seen"]
+    );
     assert_eq!(survey.unasked, 0);
     assert_eq!(asked.missing_files().await.expect("an answer").unasked, 0);
     let files = asked.installed_files().await.expect("an answer");
@@ -80,5 +103,5 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_chang
     );
     assert_eq!(asked.collations().await.expect("an answer").unasked, 0);
     let unlearnt = Postgres::new(server.options()).unlogged_tables().await.expect("an answer");
-    assert_eq!(unlearnt.unasked, 50);
+    assert_eq!(unlearnt.unasked, 49);
 }

@@ -9,7 +9,12 @@ use pgcm_system::error::chain;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::observer::{Postgres, PostgresError, catalogs::Uses, refused, row::names};
+use crate::observer::{
+    Postgres, PostgresError,
+    catalogs::{FEW, Uses},
+    refused,
+    row::names,
+};
 
 /// A session in a template would prevent `CREATE DATABASE`.
 const DATABASES: &str = "
@@ -64,16 +69,18 @@ impl Postgres {
         self.all("list its databases", DATABASES, &[]).await
     }
 
-    /// Asks one database of each kind and all unknown ones, for no longer than a query may take. Then it asks the others.
+    /// Asks one database of each kind and all unknown ones, for at most as long as a query may take. Then it asks the others.
     pub(super) async fn ask_databases(
         &self,
         question: Question<'_>,
     ) -> Result<Survey, PostgresError> {
-        let (limit, begun) = (self.options.query_timeout, Instant::now());
+        let (begun, databases) = (Instant::now(), self.known_databases().await?);
+        // A node has several questions, and only so much time for all its checks.
+        let limit = self.options.query_timeout / if databases.len() > FEW { 2 } else { 1 };
 
         let (mut survey, mut found) = (Survey::default(), BTreeSet::new());
         let (mut answered, mut alike) = (HashSet::new(), Vec::new());
-        for (Database { name, .. }, uses) in self.known_databases().await? {
+        for (Database { name, .. }, uses) in databases {
             let kind = uses.as_deref().and_then(question.kind);
             if kind.as_ref().is_some_and(|it| answered.contains(it)) {
                 alike.push(name);
@@ -106,9 +113,8 @@ impl Postgres {
     ) -> Result<Vec<String>, String> {
         let (Question { what, sql, meaning, .. }, limit) = (question, self.options.query_timeout);
         let late = || {
-            format!(
-                "it was not reached within {limit:?}; each database that has just got a table or an index needs a session"
-            )
+            "there was no time to look into it; supervise does that in the background if there are many, so try again in a minute"
+                .to_owned()
         };
         if Instant::now() >= until {
             return Err(late());

@@ -1,11 +1,12 @@
 //! Tables that are empty after a failover.
 
+use std::collections::HashMap;
+
 use tokio_postgres::types::Type;
 
 use crate::observer::{
     Postgres, PostgresError,
     databases::{Question, Survey},
-    row::names,
 };
 
 /// The unlogged tables of a database, with their files. An unlogged sequence starts again, which matters unless it belongs to an
@@ -33,21 +34,20 @@ impl Postgres {
     /// Some of the unlogged tables that are not empty, such as `shop.public.cart`.
     pub async fn unlogged_tables(&self) -> Result<Survey, PostgresError> {
         let what = "list its unlogged tables";
-        let (mut tables, mut paths) = (Vec::new(), Vec::new());
-        for uses in self.known_databases().await?.into_iter().filter_map(|(_, uses)| uses) {
-            tables.extend_from_slice(&uses.unlogged_names);
-            paths.extend_from_slice(&uses.unlogged_paths);
-        }
-        let sql = filled("unnest($1, $2) AS tables (name, path)");
-        let known = self
-            .query(what, &sql, &[(&tables, Type::TEXT_ARRAY), (&paths, Type::TEXT_ARRAY)])
-            .await?;
+        let known = self.catalogs.last_uses();
+        let tables: HashMap<&String, &String> =
+            known.iter().flat_map(|it| it.unlogged_paths.iter().zip(&it.unlogged_names)).collect();
+        // The encoding of this session's database may lack the letters of a name.
+        let sql = filled("(SELECT path AS name, path FROM unnest($1) AS path) AS files");
+        let paths = Vec::from_iter(tables.keys());
+        let paths: Vec<String> = self.all(what, &sql, &[(&paths, Type::TEXT_ARRAY)]).await?;
+        let found = paths.iter().filter_map(|it| tables.get(it).copied().cloned()).collect();
         let question = Question {
             what,
             sql: &filled(&format!("({TABLES}) AS tables")),
             kind: |it| (it.unlogged_names.len() < REMEMBERED).then(String::new),
             meaning: |_| None,
         };
-        Ok(self.ask_databases(question).await?.with(names(what, &known)?))
+        Ok(self.ask_databases(question).await?.with(found))
     }
 }
