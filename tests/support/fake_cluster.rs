@@ -93,6 +93,8 @@ struct State {
     asynchronous: Option<bool>,
     /// Why the nodes cannot be prepared after all; empty if they can.
     unprepared: String,
+    /// Whether supervises know the calls that only shorten the wait.
+    has_shortcuts: bool,
     /// Calls with arguments that are wrong in every test.
     surprises: Vec<String>,
 }
@@ -262,6 +264,11 @@ impl FakeCluster {
     /// From now on no node can be prepared for a move, after it has ended sessions for it.
     pub fn cannot_prepare(&self, why: &str) {
         why.clone_into(&mut self.lock().unprepared);
+    }
+
+    /// From now on supervises warm their buffers and prepare twice, and a new primary demands a standby before it has one.
+    pub fn has_shortcuts(&self) {
+        self.lock().has_shortcuts = true;
     }
 
     pub fn allow(&self) {

@@ -241,11 +241,14 @@ impl pb::agent_server::Agent for FakeAgent {
     }
 
     async fn hot_pages(&self, _: Request<pb::HotPagesRequest>) -> Answer<pb::HotPagesResponse> {
-        Err(Status::unimplemented("hot_pages"))
+        if !self.cluster.lock().has_shortcuts {
+            return Err(Status::unimplemented("hot_pages"));
+        }
+        self.answer("hot_pages", || async { Ok(pb::HotPagesResponse::default()) }).await
     }
 
     async fn warm(&self, _: Request<pb::WarmRequest>) -> Answer<pb::WarmResponse> {
-        Err(Status::unimplemented("warm"))
+        self.answer("warm", || async { Ok(pb::WarmResponse { pages: 7 }) }).await
     }
 
     async fn promoted(&self, _: Request<pb::PromotedRequest>) -> Answer<pb::MigrateResponse> {
@@ -275,8 +278,9 @@ impl pb::agent_server::Agent for FakeAgent {
         .await
     }
 
-    async fn prepare(&self, _: Request<pb::PrepareRequest>) -> Answer<pb::PrepareResponse> {
-        self.answer("prepare", || async {
+    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Answer<pb::PrepareResponse> {
+        let call = if request.into_inner().is_final { "prepare_finally" } else { "prepare" };
+        self.answer(call, || async {
             let state = self.cluster.lock();
             let waited = state.replay_waits && state.primary != self.host;
             let terminated = waited.then(|| terminated(11)).into_iter().collect();
@@ -284,7 +288,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 checkpoint_ms: 0,
                 terminated,
                 failure: state.unprepared.clone(),
-                knows_final: false,
+                knows_final: state.has_shortcuts,
             })
         })
         .await
@@ -312,7 +316,11 @@ impl pb::agent_server::Agent for FakeAgent {
 
     /// Most tests have no interest in it, so it is on record only if commits wait.
     async fn commits(&self, request: Request<pb::CommitsRequest>) -> Answer<pb::CommitsResponse> {
-        let call = if request.into_inner().copied { "copied" } else { "commits" };
+        let request = request.into_inner();
+        if request.demanded && self.cluster.lock().has_shortcuts {
+            return Ok(Response::new(pb::CommitsResponse { waited: false, is_pending: true }));
+        }
+        let call = if request.copied { "copied" } else { "commits" };
         if !self.cluster.lock().faults.contains_key(call) {
             return Ok(Response::new(pb::CommitsResponse::default()));
         }
