@@ -71,10 +71,13 @@ pub(crate) fn judge_agent(
         .filter_map(|it| unhealthy(&it.clone().into(), manager))
         .for_each(&mut add);
     let mut checked = checked.unwrap_or_else(|error| {
-        add(Check::AgentChecks.refuse(
-            error.to_string(),
-            "see its log, and check that all agents run the same version",
-        ));
+        let remedy = match error {
+            PeerError::TimedOut { .. } => {
+                "see its log; a busy machine may need a longer --health-check-timeout"
+            }
+            _ => "see its log, and check that all agents run the same version",
+        };
+        add(Check::AgentChecks.refuse(error.to_string(), remedy));
         pb::CheckResponse::default()
     });
     checked.findings.drain(..).map(Finding::from).for_each(&mut add);

@@ -45,8 +45,8 @@ pub(crate) fn judge(
     let known =
         known.collect::<Option<Vec<_>>>().filter(|_| primary.inventory.connections.is_some());
     let Some(known) = known else {
-        let words = "sessions that bypass PgBouncer, and copies of slots: an agent is of an older version, or \
-                     cannot ask its PgBouncer";
+        let words = "sessions that bypass PgBouncer, and copies of slots: an agent has not answered, is of an \
+                     older version, or cannot ask its PgBouncer";
         return findings.push(own(Finding::unchecked(words)));
     };
     findings.extend(load_balancer(view, &known).map(own));

@@ -22,7 +22,7 @@ const WRITTEN_BYTES_PER_MS: f64 = 100_000.0;
 const BUFFER_BYTES_PER_MS: f64 = 20_000_000.0;
 /// How many earlier moves correct the result.
 const EARLIER: usize = 5;
-/// No machine is faster than this. A shorter wait had fewer round trips, or less idle time.
+/// The least correction. A wait below it had fewer round trips or less idle time than predicted.
 const LEAST_RATIO: f64 = 0.25;
 
 /// What one agent adds to the wait. Each fills in what it knows, and an older one nothing.

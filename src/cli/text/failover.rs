@@ -208,7 +208,7 @@ fn planned(page: &mut Page, plan: &Plan) {
             limit,
         ),
     };
-    let warm = if plan.warm_timeout_ms > 0 { " and warming" } else { "" };
+    let warm = if plan.warm_timeout_ms > 0 { " and, if possible, warming" } else { "" };
     for (name, what, limit_ms) in [
         (
             "prepare",

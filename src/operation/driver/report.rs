@@ -161,7 +161,7 @@ pub struct Plan {
     /// `move_timeout_ms` under its former name.
     pub pacemaker_timeout_ms: u64,
     pub prepare_timeout_ms: u64,
-    /// For how long the target may read hot pages. Zero if it would not.
+    /// The limit for reading hot pages on the target, where the extensions for that are installed.
     pub warm_timeout_ms: u64,
     pub verify_timeout_ms: u64,
     /// The durations to expect, from past failovers. None if there were none.

@@ -220,8 +220,10 @@ fn least_budget(run: &Run) -> Duration {
 fn unverified(stopped: &Stopped, old: &str, new: &str, look: &str) -> Leftover {
     let (what, remedy) = if stopped.step == Stage::Verify.name() {
         (
-            format!("the primary is {new}, but {old} has not returned as a standby"),
-            format!("run `pgcm status`, see the log of Postgres on {old}, and {look}"),
+            format!("the primary has moved to {new}, but {old} has not returned as a standby"),
+            format!(
+                "run `pgcm status` to see whether {new} still runs, see the log of Postgres on {old}, and {look}"
+            ),
         )
     } else {
         (
