@@ -58,8 +58,8 @@ async fn a_slow_login_after_a_pause_is_no_error_and_its_wait_is_reported() {
     wire.cut(true);
     let held = tokio::spawn(async move { value(&held, "SELECT 1").await });
     clients_wait(&pgbouncer, 1).await;
-    pauser.resume(&claim()).await.unwrap();
     has_limit(&pgbouncer, NEVER).await;
+    pauser.resume(&claim()).await.unwrap();
 
     // A RELOAD would bring back the value of the file.
     let mut processes = vec![Process::new(pauser.consoles()[0].clone())];

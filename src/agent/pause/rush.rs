@@ -108,11 +108,18 @@ impl Inner {
     async fn follow_clients(&self, console: &Console) {
         let (mut status, mut tally, begun) =
             (self.status.subscribe(), Tally::default(), Instant::now());
+        // Without a primary, the logins of other databases keep their limit until the resume.
+        let mut needs_time = status.borrow().paused;
         // The pause needs the console first.
         while timeout(HELD_INTERVAL, status.wait_for(|it| !is_held(it))).await.is_err() {
             // A session that stays open would keep PgBouncer from shutting down.
-            if let Ok(session) = console.connect().await {
-                let _ = look(&session, &mut tally, begun).await;
+            if let Ok(session) = console.connect().await
+                && let Ok(pools) = look(&session, &mut tally, begun).await
+                && std::mem::take(&mut needs_time)
+                && pools.iter().any(Pool::has_clients)
+            {
+                // In the rush, PgBouncer may take seconds to answer.
+                let _ = self.raise_limit(&session).await;
             }
         }
         let resumed = Instant::now();
@@ -133,7 +140,11 @@ impl Inner {
             served.pending -= 1;
         });
         let Some(session) = session else { return };
-        while goes_on() && session.pools().await.is_ok_and(|pools| log_in(&pools)) {
+        let is_open = async || match session.pools().await {
+            Ok(pools) => !log_in(&pools),
+            Err(error) => !matches!(error, ConsoleError::TimedOut { .. }),
+        };
+        while goes_on() && !is_open().await {
             sleep(HELD_INTERVAL).await;
         }
     }
