@@ -13,8 +13,8 @@ use crate::model::change::{Change, Entry, Kind};
 const MOVE_MS: f64 = 400.0;
 /// The round trips of a move that follow one another, with a login and the first commit.
 const ROUND_TRIPS: f64 = 40.0;
-/// What the login of one pool adds. Those of all pools share the processors of the new primary.
-const LOGIN_MS: f64 = 4.0;
+/// What one pool adds: its sessions end, and it logs in again. All pools share the processors of the two primaries.
+const LOGIN_MS: f64 = 16.0;
 /// The shutdown writes what has become dirty in about this time after the last checkpoint, and the target replays it.
 const DIRTY_SECONDS: f64 = 0.5;
 const WRITTEN_BYTES_PER_MS: f64 = 100_000.0;

@@ -32,7 +32,7 @@ async fn a_failover_that_would_take_too_long_is_refused_before_anybody_is_held()
     let plan = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await.plan;
     assert_eq!(plan.unwrap().prediction.unwrap().parts[0].name, "logins");
 
-    let report = run(&etcd, within(1_000)).await;
+    let report = run(&etcd, within(10_000)).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert_eq!(report.clients_waited_ms, None, "these agents do not know it");
     let (_, entries, _) = history::read(&etcd).await.unwrap();
