@@ -13,7 +13,7 @@ use crate::{
     checks::{MoveParameters, load_balancer, session_pools, tcp},
     model::{Check, Component, Connections, Finding, Verdict},
     pgbouncer::{
-        Console, ConsoleError, FILE,
+        Console, ConsoleError, FILE, LOGIN_RETRY,
         all::{self, Failure},
         files::Files,
         shown::{Blocker, CLIENT_LIMITS, Flow, Pool},
@@ -28,7 +28,6 @@ const OWN_LIMITS: [(&str, &str); 3] = [
     ("users", "query_wait_timeout"),
     ("databases", "query_wait_timeout"),
 ];
-const LOGIN_RETRY: &str = "server_login_retry";
 const PORT: &str = "listen_port";
 
 /// The state of one PgBouncer process.

@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{
     TryFutureExt,
-    future::{OptionFuture, join, join_all},
+    future::{join, join_all},
 };
 use tokio::time::timeout;
 
@@ -100,7 +100,7 @@ async fn pause_one(
     end: Instant,
 ) -> Result<(), ConsoleError> {
     let (asker, session) = tokio::try_join!(console.connect(), console.connect())?;
-    let ((), pools) = tokio::try_join!(asker.check_resumes(), session.listed("pools"))?;
+    let ((), lister) = tokio::try_join!(asker.check_resumes(), lister(console, &session))?;
     let logins_until = terms.login_limit.map_or(end, |it| Instant::now() + it.min(terms.limit / 2));
     if !logins_end(&asker, |_| true, logins_until).await? && terms.login_limit.is_none() {
         return Err(late());
@@ -112,15 +112,12 @@ async fn pause_one(
         }
         Ok(())
     };
-    let count_logins = asker.pools().map_ok(|pools| {
-        terms.ended_logins.fetch_add(pools.iter().map(|it| it.logins).sum(), Ordering::Relaxed)
-    });
+    let count = count_logins(lister.as_ref().unwrap_or(&asker), |_| true, terms.ended_logins);
     // Both are sent at once, so that no login begins in between.
-    let count_logins = OptionFuture::from((pools <= LISTED_AT_ONCE).then_some(count_logins));
-    let pause = join(count_logins, asker.pause(left(end).ok_or_else(late)?));
+    let pause = join(count, asker.pause(left(end).ok_or_else(late)?));
     let answer = tokio::select! {
         biased;
-        (_, answer) = pause => answer,
+        ((), answer) = pause => answer,
         shown = spared_only, if !terms.disconnectable.is_empty() => shown,
     };
     match answer {
@@ -139,6 +136,30 @@ async fn pause_one(
         let left = left(end).ok_or_else(late)?;
         tokio::time::sleep(left.min(LOGIN_STEP)).await;
     }
+}
+
+/// A session for [`count_logins`], if the pools are too many for the session that pauses.
+pub(super) async fn lister(
+    console: &Console,
+    session: &Session,
+) -> Result<Option<Session>, ConsoleError> {
+    match session.listed("pools").await? > LISTED_AT_ONCE {
+        true => console.connect().await.map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Adds to `ended` the logins of the pools that are `meant`. A PAUSE that is sent with this question ends them.
+pub(super) async fn count_logins(
+    session: &Session,
+    meant: impl Fn(&Pool) -> bool,
+    ended: &AtomicU64,
+) {
+    let pools = session.pools().await.unwrap_or_default();
+    ended.fetch_add(
+        pools.iter().filter(|it| meant(it)).map(|it| it.logins).sum(),
+        Ordering::Relaxed,
+    );
 }
 
 /// Whether only `disconnectable` clients use connections to Postgres.

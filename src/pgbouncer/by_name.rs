@@ -2,15 +2,16 @@
 
 use std::{
     collections::BTreeSet,
+    sync::atomic::AtomicU64,
     time::{Duration, Instant},
 };
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{OptionFuture, join, join_all, try_join_all};
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
-    all::{LOGIN_STEP, late, logins_end},
-    shown::ShownDatabase,
+    all::{LOGIN_STEP, count_logins, late, lister, logins_end},
+    shown::{Pool, ShownDatabase},
 };
 use pgcm_system::poll::Poller;
 
@@ -54,18 +55,26 @@ pub async fn prepare(
     Ok(all)
 }
 
-/// Makes new queries of the databases `names` wait, and does not wait for their transactions. Their logins to Postgres may
-/// finish first, if there is an `end` for that.
+/// What a hold does for logins to a Postgres that is still there.
+#[derive(Debug, Clone, Copy)]
+pub struct Logins<'a> {
+    /// They may finish first, until then.
+    pub end: Instant,
+    /// Counts those that PAUSE has ended all the same.
+    pub ended: &'a AtomicU64,
+}
+
+/// Makes new queries of the databases `names` wait, and does not wait for their transactions.
 ///
 /// # Errors
-/// [`ConsoleError::TimedOut`] if they still log in then.
+/// [`ConsoleError::TimedOut`] if the `logins` do not finish in time.
 pub async fn pause(
     console: &Console,
     names: &[String],
-    end: Option<Instant>,
+    logins: Option<Logins<'_>>,
 ) -> Result<(), ConsoleError> {
     for some in names.chunks(AT_ONCE) {
-        pause_some(console, some, end).await?;
+        pause_some(console, some, logins).await?;
     }
     Ok(())
 }
@@ -73,7 +82,7 @@ pub async fn pause(
 async fn pause_some(
     console: &Console,
     names: &[String],
-    end: Option<Instant>,
+    logins: Option<Logins<'_>>,
 ) -> Result<(), ConsoleError> {
     let session = console.connect().await?;
     match session.check_resumes().await {
@@ -82,12 +91,16 @@ async fn pause_some(
         answer => answer?,
     }
     // A session with an unanswered PAUSE takes no other command.
-    let askers = try_join_all(names.iter().map(|_| console.connect())).await?;
-    if let Some(end) = end
-        && !logins_end(&session, |pool| names.contains(&pool.database), end).await?
+    let askers = try_join_all(names.iter().map(|_| console.connect()));
+    let (askers, lister) = tokio::try_join!(askers, lister(console, &session))?;
+    let meant = |pool: &Pool| names.contains(&pool.database);
+    if let Some(logins) = logins
+        && !logins_end(&session, meant, logins.end).await?
     {
         return Err(late());
     }
+    let count = logins.zip(lister.as_ref().or(askers.first()));
+    let count = OptionFuture::from(count.map(|(it, lister)| count_logins(lister, meant, it.ended)));
     let asked =
         try_join_all(askers.iter().zip(names).map(|(asker, name)| asker.named("PAUSE", name)));
     let shown = async {
@@ -96,11 +109,14 @@ async fn pause_some(
         }
         Ok(())
     };
-    tokio::select! {
-        biased;
-        answers = asked => answers.map(drop),
-        shown = shown => shown,
-    }
+    let paused = async {
+        tokio::select! {
+            biased;
+            answers = asked => answers.map(drop),
+            shown = shown => shown,
+        }
+    };
+    join(count, paused).await.1
 }
 
 /// Returns when no client of the databases `names` uses a connection to Postgres. Those that cannot be paused by name are

@@ -45,8 +45,8 @@ use crate::{
 /// The setting with the file that PgBouncer was started with.
 pub const FILE: &str = "conffile";
 
-/// The setting with the time after which PgBouncer gives up a login to Postgres.
-const CONNECT_TIMEOUT: &str = "server_connect_timeout";
+/// The setting with the time for which a pool tries no login to Postgres after one has failed.
+pub(crate) const LOGIN_RETRY: &str = "server_login_retry";
 
 /// The admin console of a PgBouncer process, and the user to log in with.
 #[derive(Debug, Clone)]

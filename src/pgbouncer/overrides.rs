@@ -8,9 +8,12 @@ use pgcm_system::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::pgbouncer::{CONNECT_TIMEOUT, Console, ConsoleError, Session};
+use crate::pgbouncer::{Console, ConsoleError, LOGIN_RETRY, Session};
 
-/// A setting that can cause client errors around a pause, unless it is 0.
+/// Seconds between two logins of a pool after a pause, if the first has failed. The template has the same.
+const QUICK_RETRY: f64 = 0.2;
+
+/// A setting that can cause client errors around a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting {
@@ -18,13 +21,25 @@ pub enum Setting {
     ServerConnectTimeout,
     /// It makes a database that is paused by name log in, and the pause ends that login.
     MinPoolSize,
+    /// For this long, a pool whose last login has failed refuses queries and tries no other login.
+    ServerLoginRetry,
 }
 
 impl Setting {
     fn name(self) -> &'static str {
         match self {
-            Self::ServerConnectTimeout => CONNECT_TIMEOUT,
+            Self::ServerConnectTimeout => "server_connect_timeout",
             Self::MinPoolSize => "min_pool_size",
+            Self::ServerLoginRetry => LOGIN_RETRY,
+        }
+    }
+
+    /// Whether the replacement is safer than PgBouncer's own value.
+    fn gains(self, Replaced { own, value }: Replaced) -> bool {
+        match self {
+            // 0 means no limit.
+            Self::ServerConnectTimeout => own != 0.0 && own < value,
+            Self::MinPoolSize | Self::ServerLoginRetry => value < own,
         }
     }
 }
@@ -34,12 +49,6 @@ impl Setting {
 struct Replaced {
     own: f64,
     value: f64,
-}
-
-impl Replaced {
-    fn helps(self) -> bool {
-        self.own != 0.0 && (self.value == 0.0 || self.own < self.value)
-    }
 }
 
 /// What is replaced in one PgBouncer process. The lock is held during the commands, so that these cannot overtake each other.
@@ -68,6 +77,11 @@ impl Session {
         Ok(own.and_then(|it| Duration::try_from_secs_f64(it).ok()))
     }
 
+    /// Lets a pool whose last login has failed try the next one soon.
+    pub async fn retry_logins_soon(&self) -> Result<(), ConsoleError> {
+        self.replace(Setting::ServerLoginRetry, QUICK_RETRY).await.map(drop)
+    }
+
     /// Keeps pools from logging in without a waiting client. A `min_pool_size` in the entry of a database stays.
     pub async fn drop_minimum(&self) -> Result<(), ConsoleError> {
         self.replace(Setting::MinPoolSize, 0.0).await.map(drop)
@@ -75,8 +89,7 @@ impl Session {
 
     /// The `min_pool_size` of the databases that have none of their own.
     pub async fn minimum(&self) -> Result<u64, ConsoleError> {
-        let shown = self.settings(&[Setting::MinPoolSize.name()]).await?;
-        Ok(shown.first().and_then(|(_, value)| value.parse().ok()).unwrap_or(0))
+        Ok(self.value(Setting::MinPoolSize).await?.unwrap_or(0.0) as u64)
     }
 
     /// Makes PgBouncer read its configuration again. Some versions report success for a file that they cannot use, so
@@ -101,13 +114,14 @@ impl Session {
     async fn replace(&self, setting: Setting, value: f64) -> Result<Option<f64>, ConsoleError> {
         let mut all = self.overrides.all.lock().await;
         let replaced = self.value(setting).await?.map(|own| Replaced { own, value });
-        let Some(replaced) = replaced.filter(|it| it.helps()) else { return Ok(None) };
+        let Some(replaced) = replaced.filter(|it| setting.gains(*it)) else { return Ok(None) };
         all.insert(setting, replaced);
         self.overrides.remember(&all);
         self.set(setting, value).await.map(|()| Some(replaced.own))
     }
 
-    async fn value(&self, setting: Setting) -> Result<Option<f64>, ConsoleError> {
+    /// The value that `setting` has now.
+    pub async fn value(&self, setting: Setting) -> Result<Option<f64>, ConsoleError> {
         Ok(self.settings(&[setting.name()]).await?.first().and_then(|(_, it)| it.parse().ok()))
     }
 

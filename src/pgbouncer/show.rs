@@ -7,7 +7,7 @@ use pgcm_system::{proc, span::millis};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::pgbouncer::{
-    CONNECT_TIMEOUT, ConsoleError, FILE, Session,
+    ConsoleError, FILE, Session,
     columns::{Columns, address},
     shown::{Blocker, BusyClient, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
 };
@@ -330,17 +330,7 @@ impl Session {
 
     /// After this time a client that waits gets an error. `None`: never.
     pub async fn wait_limit(&self) -> Result<Option<Duration>, ConsoleError> {
-        self.shortest(&CLIENT_LIMITS).await
-    }
-
-    /// After this time a login to Postgres counts as failed. `None`: never.
-    pub async fn login_limit(&self) -> Result<Option<Duration>, ConsoleError> {
-        self.shortest(&[CONNECT_TIMEOUT]).await
-    }
-
-    /// The shortest of the timeouts with these `keys` that is not switched off.
-    async fn shortest(&self, keys: &[&str]) -> Result<Option<Duration>, ConsoleError> {
-        let limits = self.settings(keys).await?.into_iter();
+        let limits = self.settings(&CLIENT_LIMITS).await?.into_iter();
         let limits =
             limits.filter_map(|(_, it)| Duration::try_from_secs_f64(it.parse().ok()?).ok());
         Ok(limits.filter(|it| !it.is_zero()).min())

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use pgcm::agent::{
-    pause::{Pauser, PauserOptions, book::Claim},
-    proxy::reload::{Change, Expected, Process, follow},
+use pgcm::{
+    agent::{
+        pause::{Pauser, PauserOptions, book::Claim},
+        proxy::reload::{Change, Expected, Process, follow},
+    },
+    pgbouncer::overrides::Setting,
 };
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio::time::sleep;
@@ -38,8 +41,13 @@ fn claim() -> Claim {
 }
 
 async fn has_limit(pgbouncer: &Pgbouncer, limit: Duration) {
-    let shown = async || equal(pgbouncer.session().await.login_limit().await.unwrap(), Some(limit));
-    eventually("logins have this limit", shown).await;
+    has(pgbouncer, Setting::ServerConnectTimeout, limit.as_secs_f64()).await;
+}
+
+async fn has(pgbouncer: &Pgbouncer, setting: Setting, value: f64) {
+    let shown =
+        async || equal(pgbouncer.session().await.value(setting).await.unwrap(), Some(value));
+    eventually("the setting has this value", shown).await;
 }
 
 async fn clients_wait(pgbouncer: &Pgbouncer, count: u64) {
@@ -125,4 +133,33 @@ async fn a_login_that_the_pause_has_ended_is_counted() {
     pauser.resume(&claim()).await.unwrap();
     client.await.unwrap().unwrap();
     assert_eq!(pauser.served("a", hang_limit()).await.unwrap().ended_logins, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_whose_login_a_crash_hold_has_ended_logs_in_without_waiting_for_its_retry() {
+    let (_postgres, wire, pgbouncer) = start().await;
+    let (pauser, own) = (pauser(&pgbouncer), NEVER.as_secs_f64());
+    pgbouncer.command(&format!("SET server_login_retry = {own}")).await;
+    wire.cut(true);
+    let client = tokio::spawn(connect(pgbouncer.port, "app"));
+    clients_wait(&pgbouncer, 1).await;
+    pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();
+    has(&pgbouncer, Setting::ServerLoginRetry, 0.2).await;
+    wire.cut(false);
+    pauser.resume_in_outage(&["app".to_owned()].into()).await;
+    pauser.end_outage();
+    ends("the client is served", client).await.unwrap().unwrap();
+    has(&pgbouncer, Setting::ServerLoginRetry, own).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_get_their_time_ahead_also_if_single_databases_were_held_first() {
+    let (_postgres, _wire, pgbouncer) = start().await;
+    let (pauser, _client) = (pauser(&pgbouncer), connect(pgbouncer.port, "app").await.unwrap());
+    pgbouncer.command("SET server_login_retry = 15").await;
+    pauser.hold(&claim(), 0, vec!["app".into()], NEVER / 2, NEVER).await.unwrap();
+    has(&pgbouncer, Setting::ServerLoginRetry, 0.2).await;
+    has_limit(&pgbouncer, OWN).await;
+    pauser.pause(&claim(), NEVER / 2, NEVER).await.unwrap();
+    has_limit(&pgbouncer, NEVER).await;
 }

@@ -171,11 +171,12 @@ impl Inner {
         }
         self.book().databases = named;
         self.publish();
+        let logins = end.map(|end| by_name::Logins { end, ended: &self.ended_logins });
         let paused = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
             let flowing = known[place].iter().filter(|it| !it.paused && ours.contains(&it.name));
             let names: Vec<String> = flowing.map(|it| it.name.clone()).collect();
-            async move { by_name::pause(&console, &names, end).await }
+            async move { by_name::pause(&console, &names, logins).await }
         });
         paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
     }

@@ -25,7 +25,9 @@ impl Inner {
     /// Restores the settings that are not needed now.
     pub(super) async fn restore_settings(&self) {
         let needed = |setting| match setting {
-            Setting::ServerConnectTimeout => self.status.borrow().is_rush,
+            Setting::ServerConnectTimeout | Setting::ServerLoginRetry => {
+                self.status.borrow().is_rush
+            }
             // A hold replaces it during its turn, before it knows which databases it gets.
             Setting::MinPoolSize => {
                 self.turn.try_lock().is_err() || !self.status.borrow().databases.is_empty()

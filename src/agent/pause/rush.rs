@@ -3,8 +3,10 @@
 //! After a pause all pools log in at once. PgBouncer opens only those with waiting clients, and one connection of each at a
 //! time. But the logins share the processors of the primary, and one that takes longer than `server_connect_timeout` makes
 //! PgBouncer refuse the queries of its pool. So that setting is as long as a pause may last, until the rush is over.
+//! And `server_login_retry` is short until then, because a pool remembers a login that failed before the pause.
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -73,6 +75,10 @@ fn log_in(pools: &[Pool]) -> bool {
     pools.iter().any(|it| it.logins > 0)
 }
 
+fn is_unopened(pool: &Pool) -> bool {
+    pool.waiting_clients > 0 && !pool.has_servers()
+}
+
 /// Shows the `tally` of the pause that has `begun` what the pools do now, and returns them.
 async fn look(
     session: &Session,
@@ -108,18 +114,19 @@ impl Inner {
     async fn follow_clients(&self, console: &Console) {
         let (mut status, mut tally, begun) =
             (self.status.subscribe(), Tally::default(), Instant::now());
-        // Without a primary, the logins of other databases keep their limit until the resume.
-        let mut needs_time = status.borrow().paused;
+        let (mut is_hastened, mut is_raised) = (false, false);
         // The pause needs the console first.
         while timeout(HELD_INTERVAL, status.wait_for(|it| !is_held(it))).await.is_err() {
             // A session that stays open would keep PgBouncer from shutting down.
             if let Ok(session) = console.connect().await
                 && let Ok(pools) = look(&session, &mut tally, begun).await
-                && std::mem::take(&mut needs_time)
                 && pools.iter().any(Pool::has_clients)
             {
-                // In the rush, PgBouncer may take seconds to answer.
-                let _ = self.raise_limit(&session).await;
+                // This is done ahead, because in the rush PgBouncer may take seconds to answer.
+                is_hastened = is_hastened || session.retry_logins_soon().await.is_ok();
+                // While only some databases are held, the logins of the others keep their limit.
+                let is_paused = status.borrow().paused;
+                is_raised = is_raised || (is_paused && self.raise_limit(&session).await.is_ok());
             }
         }
         let resumed = Instant::now();
@@ -127,7 +134,7 @@ impl Inner {
             || resumed.elapsed() < self.options.adopt_ceiling && !is_held(&status.borrow());
         let session = loop {
             // A PgBouncer is slowest just when many clients return.
-            match self.until_served(console, &mut tally, [begun, resumed], goes_on).await {
+            match self.until_served(console, &mut tally, begun..resumed, goes_on).await {
                 Err(_) if goes_on() => sleep(HELD_INTERVAL).await,
                 session => break session.ok(),
             }
@@ -154,7 +161,7 @@ impl Inner {
         &self,
         console: &Console,
         tally: &mut Tally,
-        [begun, resumed]: [Instant; 2],
+        Range { start: begun, end: resumed }: Range<Instant>,
         goes_on: impl Fn() -> bool,
     ) -> Result<Session, ConsoleError> {
         let (session, mut needs_time) = (console.connect().await?, self.status.borrow().is_rush);
@@ -162,7 +169,9 @@ impl Inner {
             let asked = Instant::now();
             let pools = look(&session, tally, begun).await?;
             let rest = INTERVAL.max(RESTS * asked.elapsed()).min(HELD_INTERVAL);
-            if log_in(&pools) && std::mem::take(&mut needs_time) {
+            let is_opening = log_in(&pools) || pools.iter().any(is_unopened);
+            if is_opening && std::mem::take(&mut needs_time) {
+                session.retry_logins_soon().await?;
                 self.raise_limit(&session).await?;
             }
             if tally.are_served(&pools, resumed.elapsed()) || !goes_on() {

@@ -70,6 +70,16 @@ pub struct Outages {
     pub log: Logger,
 }
 
+/// What is known of a server when its watch begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Acquaintance {
+    /// It has just come back, so it counts as reached.
+    Returned,
+    /// It has just become the primary. It is watched at once if it has pools, because those are about to log in.
+    Successor,
+    Slight,
+}
+
 /// Why databases are held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
@@ -157,10 +167,14 @@ impl Outages {
                 continue;
             };
             let server = SocketAddr::new(primary, port);
-            let is_new = last.replace(server).is_some_and(|it| it != server);
+            let acquaintance = match (last.replace(server), returned.take()) {
+                (_, Some(it)) if it == server => Acquaintance::Returned,
+                (Some(it), _) if it != server => Acquaintance::Successor,
+                _ => Acquaintance::Slight,
+            };
             let why = tokio::select! {
                 () = self.has_left(primary) => continue,
-                gone = self.until_gone(server, [returned.take() == Some(server), is_new], calm_until) => gone,
+                gone = self.until_gone(server, acquaintance, calm_until) => gone,
             };
             returned = (self.hold(server, why).await == End::Returned).then_some(server);
             if returned.is_some() && why == Gone::Silent {
@@ -178,15 +192,16 @@ impl Outages {
     }
 
     /// Returns once `server` is gone. Watches only while PgBouncer is connected, and [`RENEWED`] longer, so an unused
-    /// primary has no watchers. A server that was never reached holds nobody; one that has just returned `was_reached`.
-    /// One that `is_new` is watched at once if it has pools, because those are about to log in.
+    /// primary has no watchers. A server that was never reached holds nobody.
     async fn until_gone(
         &self,
         server: SocketAddr,
-        [mut was_reached, mut is_new]: [bool; 2],
+        acquaintance: Acquaintance,
         calm_until: Instant,
     ) -> Gone {
         let (mut was_connected, mut is_announced) = (true, false);
+        let mut was_reached = acquaintance == Acquaintance::Returned;
+        let mut is_new = acquaintance == Acquaintance::Successor;
         loop {
             let served = self.served(server).await;
             let is_connected = served.is_connected
