@@ -113,13 +113,15 @@ async fn pause_one(
         Ok(())
     };
     let count = count_logins(lister.as_ref().unwrap_or(&asker), |_| true, terms.ended_logins);
-    // Both are sent at once, so that no login begins in between.
-    let pause = join(count, asker.pause(left(end).ok_or_else(late)?));
-    let answer = tokio::select! {
-        biased;
-        ((), answer) = pause => answer,
-        shown = spared_only, if !terms.disconnectable.is_empty() => shown,
+    let pause = asker.pause(left(end).ok_or_else(late)?);
+    let pause = async {
+        tokio::select! {
+            biased;
+            answer = pause => answer,
+            shown = spared_only, if !terms.disconnectable.is_empty() => shown,
+        }
     };
+    let ((), answer) = join(count, pause).await;
     match answer {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.
         Ok(()) | Err(ConsoleError::AlreadyPaused) => {}
@@ -149,7 +151,8 @@ pub(super) async fn lister(
     }
 }
 
-/// Adds to `ended` the logins of the pools that are `meant`. A PAUSE that is sent with this question ends them.
+/// Adds to `ended` the logins of the pools that are `meant`. A PAUSE that is sent with this question ends them. Only in
+/// the same session is it sure to come second.
 pub(super) async fn count_logins(
     session: &Session,
     meant: impl Fn(&Pool) -> bool,

@@ -92,7 +92,9 @@ async fn pause_some(
     }
     // A session with an unanswered PAUSE takes no other command.
     let askers = try_join_all(names.iter().map(|_| console.connect()));
-    let (askers, lister) = tokio::try_join!(askers, lister(console, &session))?;
+    let lister = OptionFuture::from(logins.map(|_| lister(console, &session)));
+    let (askers, lister) = join(askers, lister).await;
+    let (askers, lister) = (askers?, lister.transpose()?.flatten());
     let meant = |pool: &Pool| names.contains(&pool.database);
     if let Some(logins) = logins
         && !logins_end(&session, meant, logins.end).await?

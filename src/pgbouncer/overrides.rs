@@ -131,14 +131,17 @@ impl Session {
 }
 
 impl Console {
-    /// Gives PgBouncer its own value back for each setting that is no longer `needed`, unless it has got yet another one.
-    pub async fn restore(&self, needed: impl Fn(Setting) -> bool) -> Result<(), ConsoleError> {
-        if self.overrides.all.lock().await.keys().all(|it| needed(*it)) {
+    /// Gives PgBouncer its own value back for each setting that is no longer `needed` in place of that value, unless it has got
+    /// yet another one.
+    pub async fn restore(&self, needed: impl Fn(Setting, f64) -> bool) -> Result<(), ConsoleError> {
+        if self.overrides.all.lock().await.iter().all(|(setting, it)| needed(*setting, it.own)) {
             return Ok(());
         }
         let session = self.connect().await?;
         let mut all = self.overrides.all.lock().await;
-        while let Some((&setting, &it)) = all.iter().find(|(setting, _)| !needed(**setting)) {
+        while let Some((&setting, &it)) =
+            all.iter().find(|(setting, it)| !needed(**setting, it.own))
+        {
             // PgBouncer shows six digits.
             if session.value(setting).await?.is_some_and(|now| (now - it.value).abs() < 0.01) {
                 session.set(setting, it.own).await?;

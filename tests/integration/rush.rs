@@ -149,6 +149,7 @@ async fn a_pool_whose_login_a_crash_hold_has_ended_logs_in_without_waiting_for_i
     pauser.resume_in_outage(&["app".to_owned()].into()).await;
     pauser.end_outage();
     ends("the client is served", client).await.unwrap().unwrap();
+    pauser.stop().await;
     has(&pgbouncer, Setting::ServerLoginRetry, own).await;
 }
 
@@ -156,10 +157,12 @@ async fn a_pool_whose_login_a_crash_hold_has_ended_logs_in_without_waiting_for_i
 async fn logins_get_their_time_ahead_also_if_single_databases_were_held_first() {
     let (_postgres, _wire, pgbouncer) = start().await;
     let (pauser, _client) = (pauser(&pgbouncer), connect(pgbouncer.port, "app").await.unwrap());
-    pgbouncer.command("SET server_login_retry = 15").await;
+    pgbouncer.command("SET server_login_retry = 3").await;
     pauser.hold(&claim(), 0, vec!["app".into()], NEVER / 2, NEVER).await.unwrap();
     has(&pgbouncer, Setting::ServerLoginRetry, 0.2).await;
     has_limit(&pgbouncer, OWN).await;
     pauser.pause(&claim(), NEVER / 2, NEVER).await.unwrap();
     has_limit(&pgbouncer, NEVER).await;
+    pauser.resume(&claim()).await.unwrap();
+    has(&pgbouncer, Setting::ServerLoginRetry, 3.0).await;
 }

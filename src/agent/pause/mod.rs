@@ -15,7 +15,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -161,8 +161,7 @@ struct Inner {
     resumes: watch::Sender<u64>,
     status: watch::Sender<PauseStatus>,
     served: watch::Sender<rush::Served>,
-    /// How many logins the pauses have ended since the clients were last served.
-    ended_logins: AtomicU64,
+    ended_logins: rush::EndedLogins,
     log: Logger,
 }
 
@@ -179,7 +178,7 @@ impl Pauser {
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),
             served: watch::Sender::default(),
-            ended_logins: AtomicU64::new(0),
+            ended_logins: rush::EndedLogins::default(),
             log,
         });
         tokio::spawn(expiry::run(Arc::clone(&inner)));
@@ -304,7 +303,7 @@ impl Inner {
             limit: timeout,
             login_limit,
             disconnectable: &this.disconnectable,
-            ended_logins: &self.ended_logins,
+            ended_logins: &self.ended_logins.count,
         };
         let answers = tokio::select! {
             // Nobody may believe that clients are still held.
@@ -343,7 +342,7 @@ impl Inner {
             return Err(PauseError::Closing);
         }
         self.gate.lock().admit(claim.token).map_err(PauseError::Stale)?;
-        self.book().admit(claim, round)
+        self.book().admit(claim, round).inspect(|()| self.ended_logins.count_for(claim.token))
     }
 
     /// Resumes everything after a pause that failed with `error`.

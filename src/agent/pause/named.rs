@@ -171,7 +171,7 @@ impl Inner {
         }
         self.book().databases = named;
         self.publish();
-        let logins = end.map(|end| by_name::Logins { end, ended: &self.ended_logins });
+        let logins = end.map(|end| by_name::Logins { end, ended: &self.ended_logins.count });
         let paused = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
             let flowing = known[place].iter().filter(|it| !it.paused && ours.contains(&it.name));

@@ -91,7 +91,7 @@ impl Pauser {
     pub async fn stop(&self) {
         self.give_up_primary();
         self.resume_own().await;
-        self.0.restore_settings().await;
+        self.0.restore_settings(None).await;
     }
 
     async fn resume_own(&self) {

@@ -3,11 +3,14 @@
 //! After a pause all pools log in at once. PgBouncer opens only those with waiting clients, and one connection of each at a
 //! time. But the logins share the processors of the primary, and one that takes longer than `server_connect_timeout` makes
 //! PgBouncer refuse the queries of its pool. So that setting is as long as a pause may last, until the rush is over.
-//! And `server_login_retry` is short until then, because a pool remembers a login that failed before the pause.
+//! And `server_login_retry` is short, because a pool remembers a login that failed before the pause.
 
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -44,6 +47,22 @@ pub(super) struct Served {
     is_incomplete: bool,
 }
 
+/// How many logins the pauses of one attempt have ended since its clients were last served.
+#[derive(Debug, Default)]
+pub(super) struct EndedLogins {
+    pub(super) count: AtomicU64,
+    token: AtomicI64,
+}
+
+impl EndedLogins {
+    /// Drops what another attempt than that with this `token` has left, which may have held only single databases.
+    pub(super) fn count_for(&self, token: i64) {
+        if self.token.swap(token, Relaxed) != token {
+            self.count.store(0, Relaxed);
+        }
+    }
+}
+
 impl Pauser {
     /// What the clients that this `attempt` has held went through, once they are served or `limit` is over. `None` if this
     /// process does not know that.
@@ -73,10 +92,6 @@ fn is_held(status: &PauseStatus) -> bool {
 
 fn log_in(pools: &[Pool]) -> bool {
     pools.iter().any(|it| it.logins > 0)
-}
-
-fn is_unopened(pool: &Pool) -> bool {
-    pool.waiting_clients > 0 && !pool.has_servers()
 }
 
 /// Shows the `tally` of the pause that has `begun` what the pools do now, and returns them.
@@ -142,7 +157,7 @@ impl Inner {
         self.served.send_modify(|served| {
             served.longest_wait = served.longest_wait.max(tally.longest_wait);
             served.unserved += tally.unserved;
-            served.ended_logins += self.ended_logins.swap(0, Relaxed);
+            served.ended_logins += self.ended_logins.count.swap(0, Relaxed);
             served.is_incomplete |= session.is_none();
             served.pending -= 1;
         });
@@ -164,15 +179,17 @@ impl Inner {
         Range { start: begun, end: resumed }: Range<Instant>,
         goes_on: impl Fn() -> bool,
     ) -> Result<Session, ConsoleError> {
-        let (session, mut needs_time) = (console.connect().await?, self.status.borrow().is_rush);
+        let (session, is_rush) = (console.connect().await?, self.status.borrow().is_rush);
+        let (mut needs_time, mut needs_retry) = (is_rush, is_rush);
         loop {
             let asked = Instant::now();
             let pools = look(&session, tally, begun).await?;
             let rest = INTERVAL.max(RESTS * asked.elapsed()).min(HELD_INTERVAL);
-            let is_opening = log_in(&pools) || pools.iter().any(is_unopened);
-            if is_opening && std::mem::take(&mut needs_time) {
-                session.retry_logins_soon().await?;
+            if log_in(&pools) && std::mem::take(&mut needs_time) {
                 self.raise_limit(&session).await?;
+            }
+            if pools.iter().any(Pool::has_clients) && std::mem::take(&mut needs_retry) {
+                session.retry_logins_soon().await?;
             }
             if tally.are_served(&pools, resumed.elapsed()) || !goes_on() {
                 return Ok(session);
