@@ -145,11 +145,10 @@ impl<'a> Drain<'a> {
             (true, None) => CALL_GRACE.min(self.options.wait() * (1 + self.planner.failures)),
             (false, _) => CALL_GRACE,
         };
-        let (on_nodes, databases) = (self.held.on_nodes(), self.planner.clients.databases.values());
-        let is_used = databases.flat_map(|it| &it.agents).any(|it| on_nodes.contains(&it.as_str()));
         PauseTry {
-            // A client that has come since can make this try fail.
-            is_unchained: is_repeatable && !is_used && self.planner.failures == 0,
+            // A client that has come since can make this try fail. But a PgBouncer of the primary that pauses second has
+            // to do so while all sessions of the others end there, which can take longer than any short try.
+            is_unchained: is_repeatable && !self.planner.is_any_used(&self.held.on_nodes()),
             is_repeatable,
             timeout,
             least,

@@ -42,6 +42,8 @@ pub(super) struct Planner {
     not_before: Duration,
     refills_until: Duration,
     pub failures: u32,
+    /// The agents whose PgBouncers had a client at any poll.
+    used: BTreeSet<String>,
 }
 
 impl Planner {
@@ -70,8 +72,14 @@ impl Planner {
         if now < self.refills_until && clients.servers > self.clients.servers {
             self.not_before = self.not_before.max(now + CALM);
         }
+        self.used.extend(clients.databases.values().flat_map(|it| &it.agents).cloned());
         self.jobs.see(now, &clients, (&long, &ended), self.pause_expiry);
         (self.now, self.clients, self.long) = (now, clients, long);
+    }
+
+    /// Whether a PgBouncer of these `agents` had a client at any poll.
+    pub(super) fn is_any_used(&self, agents: &[&str]) -> bool {
+        agents.iter().any(|it| self.used.contains(*it))
     }
 
     /// The shortest and the longest time that `one` may take. A length that it has exceeded by far does not count: that was

@@ -206,3 +206,13 @@ fn after_a_failed_try_the_next_waits_for_the_pools_to_stop_growing_but_not_for_e
     assert_eq!(next_try(SECOND), SECOND + CALM);
     assert!((REFILL..=REFILL + CALM).contains(&next_try(60 * SECOND)));
 }
+
+#[test]
+fn a_pgbouncer_counts_as_used_from_its_first_client_on_and_not_because_a_try_has_failed() {
+    let mut planner = planner();
+    planner.see(SECOND, clients(SECOND, Vec::new()));
+    planner.fail(SECOND, Vec::new());
+    planner.see(2 * SECOND, ClientActivity::default());
+    assert!(planner.is_any_used(&["pg01", "app01"]));
+    assert!(!planner.is_any_used(&["pg01", "pg02"]));
+}
