@@ -27,6 +27,8 @@ pub(super) const FEW: usize = 50;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A database is looked at again after this long, and counts as unknown after twice as long.
 const RENEWED: Duration = Duration::from_secs(600);
+/// A look that has failed is repeated after this long, and after twice as long each time that it fails again.
+const REPEATED: Duration = Duration::from_secs(10);
 /// How many known databases are looked at again in one poll, as a share of all: together in half of [`RENEWED`].
 const RENEWAL_POLLS: usize = 60;
 /// After so many changes in a row, a database shares that with the others.
@@ -97,6 +99,8 @@ struct Look {
     horizon: i64,
     /// How many looks in a row have found a change soon after the one before.
     changes: u32,
+    /// How many looks in a row have failed.
+    failures: u32,
 }
 
 /// Why a database is looked at, the best reason first.
@@ -119,6 +123,7 @@ impl Look {
         });
         Self {
             at: Instant::now(),
+            failures: if uses.is_some() { 0 } else { before.map_or(0, |it| it.failures) + 1 },
             uses,
             horizon: horizon.unwrap_or(0),
             changes: changes.unwrap_or(0),
@@ -146,8 +151,14 @@ impl Look {
             Some(seen) if (seen.oldest_xid + 1..=now.oldest_xid).contains(&self.horizon) => {
                 Some(Reason::Unknown)
             }
-            _ => (self.at.elapsed() >= RENEWED).then_some(Reason::Old),
+            _ => (self.at.elapsed() >= self.lifetime()).then_some(Reason::Old),
         }
+    }
+
+    /// After this time the database is looked at again, even if it has not changed.
+    fn lifetime(&self) -> Duration {
+        let Some(doublings) = self.failures.checked_sub(1) else { return RENEWED };
+        RENEWED.min(REPEATED * 2_u32.saturating_pow(doublings))
     }
 }
 
@@ -242,5 +253,20 @@ impl Postgres {
             known.insert(database.oid, look);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_look_is_repeated_soon_and_then_less_and_less_often() {
+        let looks = std::iter::successors(Some(Look::new(None, None)), |it| {
+            Some(Look::new(None, Some(it)))
+        });
+        let seconds = Vec::from_iter(looks.take(100).map(|it| it.lifetime().as_secs()));
+        assert_eq!(seconds[..7], [10, 20, 40, 80, 160, 320, 600]);
+        assert_eq!(seconds[99], 600);
     }
 }

@@ -74,9 +74,11 @@ impl Postgres {
         &self,
         question: Question<'_>,
     ) -> Result<Survey, PostgresError> {
-        let (begun, databases) = (Instant::now(), self.known_databases().await?);
+        let (begun, mut databases) = (Instant::now(), self.known_databases().await?);
         // A node has several questions, and only so much time for all its checks.
         let limit = self.options.query_timeout / if databases.len() > FEW { 2 } else { 1 };
+        // A known one answers for many, so the unknown ones must not use up its time.
+        databases.sort_by_key(|(_, uses)| uses.is_none());
 
         let (mut survey, mut found) = (Survey::default(), BTreeSet::new());
         let (mut answered, mut alike) = (HashSet::new(), Vec::new());
