@@ -61,19 +61,14 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_chang
     let tablespace = format!("CREATE TABLESPACE apart LOCATION '{}'", space.path().display());
     sql.batch_execute(&tablespace).await.expect("made");
     create("zebra", "CREATE UNLOGGED TABLE seen (n int)").await;
-    // Its work would change the directories.
+    // Its transactions would keep a look from counting.
     for statement in ["ALTER SYSTEM SET autovacuum = off", "SELECT pg_reload_conf()"] {
         sql.batch_execute(statement).await.expect(statement);
     }
     let asked = Postgres::new(server.options());
     asked.learn_due_catalogs().await.expect("learnt");
     let slow = connect(server.port, "tenant48").await.expect("connected");
-    // The time of a directory has whole seconds.
-    let next_second = || tokio::time::sleep(std::time::Duration::from_millis(1_100));
-    next_second().await;
-    asked.learn_due_catalogs().await.expect("learnt");
     slow.batch_execute("BEGIN; CREATE UNLOGGED TABLE slow AS SELECT 1").await.expect("made");
-    next_second().await;
     // This look finds the file, but not yet its table.
     asked.learn_due_catalogs().await.expect("learnt");
     slow.batch_execute("COMMIT").await.expect("committed");
@@ -85,6 +80,11 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_chang
         .await
         .expect("made");
     create("zoo", "CREATE UNLOGGED TABLE seen AS SELECT 1").await;
+    // A temporary table and the cache that a start removes are files too, but change nothing.
+    let busy = connect(server.port, "tenant1").await.expect("connected");
+    for statement in ["CREATE TEMPORARY TABLE passing AS SELECT 1", "VACUUM pg_class"] {
+        busy.batch_execute(statement).await.expect(statement);
+    }
     // Any session there would fail, and count as a database that has not passed.
     let closed = "UPDATE pg_database SET datconnlimit = -2 WHERE datname ~ '^(tenant|zebra)' AND datname !~ '4[89]'";
     sql.batch_execute(closed).await.expect("set");

@@ -3,12 +3,12 @@
 //! What a database uses changes rarely. What the machine has for it can change with each update of a package. So only the
 //! former is remembered, and each check looks into one database of each kind anew.
 //!
-//! A new table or index is a new file, also on a standby. So the time of a database's directory shows, without a session there,
-//! whether the last look still holds. But the file is there before its transaction commits, so a look counts only once the
-//! transactions of that time have ended. Only a new extension may leave no trace.
+//! The [names of its files](super::listings) show whether the last look at a database still holds. But a file is there before
+//! its transaction commits, so a look counts only once the transactions of that time have ended. Only a new extension may
+//! leave no trace.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -17,7 +17,12 @@ use serde::Deserialize;
 use tokio::time::sleep;
 
 use crate::{
-    observer::{Postgres, PostgresError, databases::Database, row, unlogged},
+    observer::{
+        Postgres, PostgresError,
+        databases::Database,
+        listings::{Listing, Names},
+        row, unlogged,
+    },
     session::SessionError,
 };
 
@@ -34,20 +39,10 @@ const RENEWAL_POLLS: usize = 60;
 /// After so many changes in a row, a database shares that with the others.
 const RESTLESS: u32 = 5;
 
-/// A [`Change`] for each database. `age` counts up to the next transaction ID without taking one.
-const CHANGES: &str = "
-    WITH directories AS MATERIALIZED (
-         SELECT 'base' AS path
-          UNION ALL
-         SELECT concat('pg_tblspc/', space, '/', version)
-           FROM pg_ls_dir('pg_tblspc') AS space, pg_ls_dir('pg_tblspc/' || space, true, false) AS version
-          WHERE space ~ '^[0-9]+$' AND starts_with(version, concat('PG_', current_setting('server_version_num')::int / 10000, '_')))
-    SELECT oid::bigint, datname::text AS name,
-           (SELECT extract(epoch FROM max((pg_stat_file(concat(path, '/', oid), true)).modification))::bigint
-              FROM directories) AS changed,
-           floor(extract(epoch FROM now()))::bigint AS now, extract(epoch FROM pg_postmaster_start_time())::bigint AS started,
-           oldest AS oldest_xid, oldest + age((oldest % 4294967296)::text::xid) AS next_xid
-      FROM pg_database, txid_snapshot_xmin(txid_current_snapshot()) AS oldest";
+/// The [`Xids`]. `age` counts up to the next transaction ID without taking one.
+const XIDS: &str = "
+    SELECT oldest AS oldest_xid, oldest + age((oldest % 4294967296)::text::xid) AS next_xid
+      FROM txid_snapshot_xmin(txid_current_snapshot()) AS oldest";
 
 const KINDS: &str = "
     (SELECT hashtextextended(concat(array_agg(DISTINCT probin ORDER BY probin)), 0) FROM pg_proc WHERE probin IS NOT NULL)
@@ -66,38 +61,26 @@ pub(super) struct Uses {
     pub(super) unlogged_names: Vec<String>,
     pub(super) unlogged_paths: Vec<String>,
     #[serde(flatten)]
-    seen: Change,
+    seen: Xids,
 }
 
-/// The state of a database's files at one moment.
+/// The oldest transaction that is running, and the first that has not begun.
 #[derive(Debug, Clone, Copy, Deserialize)]
-struct Change {
-    oid: u32,
-    /// The second in which it last got or lost a file, in any tablespace. Temporary tables count too.
-    changed: Option<i64>,
-    now: i64,
-    /// When the server has started. That removes a cache file in each database.
-    started: i64,
-    /// The oldest transaction that is running, and the first that has not begun.
+struct Xids {
     oldest_xid: i64,
     next_xid: i64,
-}
-
-impl Change {
-    /// Whether another change would show, because the second of the last one is over.
-    fn is_past(&self) -> bool {
-        Some(self.now) > self.changed
-    }
 }
 
 /// The last look at a database.
 struct Look {
     at: Instant,
+    /// Those of its files before the look.
+    names: Names,
     /// `None` if the look has failed.
     uses: Option<Arc<Uses>>,
     /// The transactions before this one may have made its newest files.
     horizon: i64,
-    /// How many looks in a row have found a change soon after the one before.
+    /// How many looks in a row have found other files than the one before.
     changes: u32,
     /// How many looks in a row have failed.
     failures: u32,
@@ -107,47 +90,37 @@ struct Look {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
     Unknown,
-    /// It is unknown too, but changes all the time, as with temporary tables.
+    /// It is unknown too, but changes all the time, as with TRUNCATE.
     Restless,
     Old,
 }
 
 impl Look {
-    fn new(uses: Option<Arc<Uses>>, before: Option<&Self>) -> Self {
-        let seen = uses.as_ref().map(|it| it.seen);
-        let same = before.zip(seen).filter(|(before, seen)| before.unchanged(seen).is_some());
-        let horizon = same.map(|(before, _)| before.horizon).or(seen.map(|it| it.next_xid));
-        let changes = before.zip(seen).and_then(|(before, seen)| {
-            let gap = seen.changed?.abs_diff(before.uses.as_ref()?.seen.changed?);
-            (gap < RENEWED.as_secs()).then(|| before.changes + u32::from(gap > 0))
-        });
+    fn new(names: Names, uses: Option<Arc<Uses>>, before: Option<&Self>) -> Self {
+        let same = before.filter(|it| it.names == names && it.uses.is_some());
+        let horizon = same.map(|it| it.horizon).or(uses.as_ref().map(|it| it.seen.next_xid));
+        let recent = before.filter(|it| it.at.elapsed() < RENEWED);
         Self {
             at: Instant::now(),
+            names,
             failures: if uses.is_some() { 0 } else { before.map_or(0, |it| it.failures) + 1 },
             uses,
             horizon: horizon.unwrap_or(0),
-            changes: changes.unwrap_or(0),
+            changes: recent.map_or(0, |it| it.changes + u32::from(it.names != names)),
         }
     }
 
-    fn unchanged(&self, now: &Change) -> Option<&Arc<Uses>> {
-        self.uses.as_ref().filter(|it| it.seen.changed == now.changed && it.seen.is_past())
+    /// What the database uses while its files have these `names`, if this look shows that.
+    fn uses(&self, names: Names) -> Option<Arc<Uses>> {
+        let holds = self.names == names && self.at.elapsed() < 2 * RENEWED;
+        self.uses.clone().filter(|it| holds && it.seen.oldest_xid >= self.horizon)
     }
 
-    /// What the database uses `now`, if this look shows that.
-    fn uses(&self, now: &Change) -> Option<Arc<Uses>> {
-        let holds =
-            |it: &&Arc<Uses>| it.seen.oldest_xid >= self.horizon && self.at.elapsed() < 2 * RENEWED;
-        self.unchanged(now).filter(holds).cloned()
-    }
-
-    fn reason(&self, now: &Change) -> Option<Reason> {
+    fn reason(&self, names: Names, now: Xids) -> Option<Reason> {
         match self.uses.as_ref().map(|it| it.seen) {
-            Some(seen) if seen.started != now.started => Some(Reason::Unknown),
-            Some(seen) if seen.changed != now.changed => {
+            Some(_) if self.names != names => {
                 Some(if self.changes < RESTLESS { Reason::Unknown } else { Reason::Restless })
             }
-            Some(seen) if !seen.is_past() => Some(Reason::Unknown),
             Some(seen) if (seen.oldest_xid + 1..=now.oldest_xid).contains(&self.horizon) => {
                 Some(Reason::Unknown)
             }
@@ -162,9 +135,12 @@ impl Look {
     }
 }
 
-/// The last look at each database, by its OID.
+/// What is known of each database, by its OID.
 #[derive(Default)]
-pub(super) struct Catalogs(Mutex<HashMap<u32, Look>>);
+pub(super) struct Catalogs {
+    looks: Mutex<HashMap<u32, Look>>,
+    listings: Mutex<HashMap<u32, Listing>>,
+}
 
 impl Catalogs {
     /// What each database used at its last look, even if it has changed since.
@@ -172,18 +148,21 @@ impl Catalogs {
         self.lock().values().filter_map(|it| it.uses.clone()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u32, Look>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn listings(&self) -> MutexGuard<'_, HashMap<u32, Listing>> {
+        self.listings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those of the `databases` that are to be looked at now: all unknown ones, and some of the others.
-    fn due(&self, databases: Vec<Database>, changes: &HashMap<u32, Change>) -> Vec<Database> {
-        let mut known = self.lock();
-        known.retain(|oid, _| changes.contains_key(oid));
+    fn lock(&self) -> MutexGuard<'_, HashMap<u32, Look>> {
+        self.looks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Those of the `databases` that are to be looked at `now`: all unknown ones, and some of the others.
+    fn due(&self, databases: Vec<Listed>, now: Xids) -> Vec<(Database, Names)> {
+        let known = self.lock();
         let others = databases.len().div_ceil(RENEWAL_POLLS);
-        let with_reason = |it: Database| match (known.get(&it.oid), changes.get(&it.oid)?) {
-            (None, _) => Some(((Reason::Unknown, None), it)),
-            (Some(look), now) => Some(((look.reason(now)?, Some(look.at)), it)),
+        let with_reason = |(it, names): Listed| match (known.get(&it.oid), names?) {
+            (None, names) => Some(((Reason::Unknown, None), (it, names))),
+            (Some(look), names) => Some(((look.reason(names, now)?, Some(look.at)), (it, names))),
         };
         let mut due = Vec::from_iter(databases.into_iter().filter_map(with_reason));
         due.sort_by(|one, other| one.0.cmp(&other.0));
@@ -192,25 +171,28 @@ impl Catalogs {
     }
 }
 
+/// A database, with the names of its files if those are known.
+type Listed = (Database, Option<Names>);
+
 impl Postgres {
-    /// The databases that accept sessions and, if they are many, the state of their files.
-    async fn changes(&self) -> Result<(Vec<Database>, HashMap<u32, Change>), PostgresError> {
+    /// The databases that accept sessions. Their files are listed only if they are many. It forgets the other ones.
+    async fn listed_databases(&self) -> Result<Vec<Listed>, PostgresError> {
         let databases = self.databases().await?;
-        let changes: Vec<Change> = match databases.len() > FEW {
-            true => self.all("say which databases have changed", CHANGES, &[]).await?,
-            false => Vec::new(),
-        };
-        Ok((databases, changes.into_iter().map(|it| (it.oid, it)).collect()))
+        let is_many = databases.len() > FEW;
+        let oids: HashSet<u32> = databases.iter().map(|it| it.oid).collect();
+        self.catalogs.lock().retain(|oid, _| is_many && oids.contains(oid));
+        let mut names = if is_many { self.file_names().await? } else { HashMap::new() };
+        Ok(databases.into_iter().map(|it| (it.clone(), names.remove(&it.oid))).collect())
     }
 
     /// The databases that accept sessions, each with what it uses if that is known.
     pub(super) async fn known_databases(
         &self,
     ) -> Result<Vec<(Database, Option<Arc<Uses>>)>, PostgresError> {
-        let (databases, changes) = self.changes().await?;
+        let databases = self.listed_databases().await?;
         let known = self.catalogs.lock();
-        let uses = |oid| known.get(&oid)?.uses(changes.get(&oid)?);
-        Ok(databases.into_iter().map(|it| (it.clone(), uses(it.oid))).collect())
+        let uses = |oid, names: Option<Names>| known.get(&oid)?.uses(names?);
+        Ok(databases.into_iter().map(|(it, names)| (it.clone(), uses(it.oid, names))).collect())
     }
 
     /// Keeps what is known of the databases up to date, with one session at a time. It never ends.
@@ -232,11 +214,15 @@ impl Postgres {
         let sql = format!(
             "WITH unlogged AS MATERIALIZED ({tables} LIMIT {limit})
              SELECT {KINDS}, ARRAY(SELECT name FROM unlogged) AS unlogged_names, ARRAY(SELECT path FROM unlogged) AS unlogged_paths,
-                    changes.*
-               FROM ({CHANGES}) AS changes WHERE name = current_database()"
+                    xids.*
+               FROM ({XIDS}) AS xids"
         );
-        let (databases, changes) = self.changes().await?;
-        for database in self.catalogs.due(databases, &changes) {
+        let databases = self.listed_databases().await?;
+        if databases.len() <= FEW {
+            return Ok(());
+        }
+        let now = self.one("say which transactions run", XIDS).await?;
+        for (database, names) in self.catalogs.due(databases, now) {
             let client = match self.connect_to(&database.name, self.options.query_timeout).await {
                 Err(PostgresError::Connect(error)) if error.is_about_database() => None,
                 // A database that is being copied lets the session wait, also after its client has left.
@@ -249,7 +235,7 @@ impl Postgres {
             };
             let uses = tokio::time::timeout(self.options.query_timeout, look).await.ok().flatten();
             let mut known = self.catalogs.lock();
-            let look = Look::new(uses, known.get(&database.oid));
+            let look = Look::new(names, uses, known.get(&database.oid));
             known.insert(database.oid, look);
         }
         Ok(())
@@ -262,8 +248,8 @@ mod tests {
 
     #[test]
     fn a_failed_look_is_repeated_soon_and_then_less_and_less_often() {
-        let looks = std::iter::successors(Some(Look::new(None, None)), |it| {
-            Some(Look::new(None, Some(it)))
+        let looks = std::iter::successors(Some(Look::new(0, None, None)), |it| {
+            Some(Look::new(0, None, Some(it)))
         });
         let seconds = Vec::from_iter(looks.take(100).map(|it| it.lifetime().as_secs()));
         assert_eq!(seconds[..7], [10, 20, 40, 80, 160, 320, 600]);

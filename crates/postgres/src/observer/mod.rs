@@ -13,6 +13,7 @@ pub mod extensions;
 mod files;
 pub mod hot_pages;
 mod last_query;
+mod listings;
 pub mod omissions;
 pub mod own_log;
 pub mod pending;
