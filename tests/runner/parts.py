@@ -20,8 +20,8 @@ class Part:
 def every_change() -> list[Part]:
     return [
         Part("build", "make -j2 --output-sync=target images build"),
-        Part("lint", "make check"),
-        Part("unit", "make unit"),
+        # Most linters use only one processor.
+        Part("lint-and-unit", "make -j2 --keep-going --output-sync=target check unit"),
         Part("quickack", "make quickack"),
         Part("integration", "make integration SELECT=essential BINARIES=integration"),
         Part("interruptions", "make integration SELECT=essential BINARIES=interruptions"),
