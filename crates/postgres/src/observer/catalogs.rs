@@ -36,7 +36,7 @@ const RENEWED: Duration = Duration::from_secs(600);
 const REPEATED: Duration = Duration::from_secs(10);
 /// How many known databases are looked at again in one poll, as a share of all: together in half of [`RENEWED`].
 const RENEWAL_POLLS: usize = 60;
-/// After so many changes in a row, a database shares that with the others.
+/// After so many changes, a database shares that with the others.
 const RESTLESS: u32 = 5;
 
 /// The [`Xids`]. `age` counts up to the next transaction ID without taking one.
@@ -80,7 +80,7 @@ struct Look {
     uses: Option<Arc<Uses>>,
     /// The transactions before this one may have made its newest files.
     horizon: i64,
-    /// How many looks in a row have found other files than the one before.
+    /// How many looks have found other files, since two were last [`RENEWED`] apart.
     changes: u32,
     /// How many looks in a row have failed.
     failures: u32,
@@ -90,8 +90,7 @@ struct Look {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
     Unknown,
-    /// It is unknown too, but changes all the time, as with TRUNCATE.
-    Restless,
+    /// Its last look is long ago, or it changes all the time, as with TRUNCATE. These take turns.
     Old,
 }
 
@@ -119,7 +118,7 @@ impl Look {
     fn reason(&self, names: Names, now: Xids) -> Option<Reason> {
         match self.uses.as_ref().map(|it| it.seen) {
             Some(_) if self.names != names => {
-                Some(if self.changes < RESTLESS { Reason::Unknown } else { Reason::Restless })
+                Some(if self.changes < RESTLESS { Reason::Unknown } else { Reason::Old })
             }
             Some(seen) if (seen.oldest_xid + 1..=now.oldest_xid).contains(&self.horizon) => {
                 Some(Reason::Unknown)

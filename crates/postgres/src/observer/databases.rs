@@ -74,7 +74,7 @@ impl Postgres {
         &self,
         question: Question<'_>,
     ) -> Result<Survey, PostgresError> {
-        let (begun, mut databases) = (Instant::now(), self.known_databases().await?);
+        let (mut databases, begun) = (self.known_databases().await?, Instant::now());
         // A node has several questions, and only so much time for all its checks.
         let limit = self.options.query_timeout / if databases.len() > FEW { 2 } else { 1 };
         // A known one answers for many, so the unknown ones must not use up its time.

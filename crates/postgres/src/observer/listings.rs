@@ -6,12 +6,15 @@
 use std::{collections::HashMap, time::Instant};
 
 use serde::Deserialize;
+use tokio::time::timeout;
 use tokio_postgres::types::Type;
 
 use crate::observer::{Postgres, PostgresError};
 
 /// So many databases are listed in one query.
 const AT_ONCE: usize = 10;
+/// Seconds until a database is listed again whose listing has failed also when it was alone.
+const REST: u64 = 60;
 
 /// The directories that have one for each database.
 const PLACES: &str = "
@@ -55,6 +58,7 @@ pub(super) struct Listing {
     stamp: Stamp,
     /// `None` if it has failed.
     names: Option<Names>,
+    was_alone: bool,
 }
 
 impl Listing {
@@ -68,29 +72,34 @@ impl Listing {
 impl Postgres {
     /// The names that the files of each database have now, by its OID. A database is missing if there was no time to list it.
     pub(super) async fn file_names(&self) -> Result<HashMap<u32, Names>, PostgresError> {
-        let end = Instant::now() + self.options.query_timeout / 4;
+        let (begun, limit) = (Instant::now(), self.options.query_timeout / 4);
         let stamps: Vec<Stamp> =
             self.all("say which databases have changed", &format!("{PLACES}{STAMPS}"), &[]).await?;
         let mut listings = self.catalogs.listings().clone();
-        let (mut all, mut due) = (HashMap::new(), Vec::new());
-        for stamp in &stamps {
-            match listings.get(&stamp.oid).and_then(|it| it.names(stamp)) {
-                Some(names) => drop(all.insert(stamp.oid, names)),
-                None => due.push(*stamp),
+        let (mut all, mut due, mut failed) = (HashMap::new(), Vec::new(), Vec::new());
+        for &stamp in &stamps {
+            match listings.get(&stamp.oid).map(|it| (it, it.names(&stamp))) {
+                Some((_, Some(names))) => drop(all.insert(stamp.oid, names)),
+                Some((last, None)) if last.names.is_none() => {
+                    let rests = last.was_alone && last.stamp.now.abs_diff(stamp.now) < REST;
+                    failed.extend((!rests).then_some(stamp));
+                }
+                _ => due.push(stamp),
             }
         }
         due.sort_by_key(|it| listings.get(&it.oid).map(|it| it.stamp.now));
-        for some in due.chunks(AT_ONCE) {
+        // One with too many files must not keep others unknown.
+        for some in failed.chunks(1).chain(due.chunks(AT_ONCE)) {
             let oids = Vec::from_iter(some.iter().map(|it| it.oid));
             let (sql, parameters) = (format!("{PLACES}{NAMES}"), [(&oids as _, Type::OID_ARRAY)]);
-            let listed = self.all("list the files of databases", &sql, &parameters).await;
-            let listed: Vec<Names> = listed.unwrap_or_default();
+            let listed = timeout(limit, self.all("list the files of databases", &sql, &parameters));
+            let listed: Vec<Names> = listed.await.ok().and_then(Result::ok).unwrap_or_default();
             for (place, &stamp) in some.iter().enumerate() {
                 let names = listed.get(place).copied();
-                listings.insert(stamp.oid, Listing { stamp, names });
+                listings.insert(stamp.oid, Listing { stamp, names, was_alone: some.len() == 1 });
                 all.extend(names.map(|it| (stamp.oid, it)));
             }
-            if Instant::now() >= end {
+            if begun.elapsed() >= limit {
                 break;
             }
         }

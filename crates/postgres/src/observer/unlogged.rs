@@ -34,7 +34,16 @@ impl Postgres {
     /// Some of the unlogged tables that are not empty, such as `shop.public.cart`.
     pub async fn unlogged_tables(&self) -> Result<Survey, PostgresError> {
         let what = "list its unlogged tables";
-        let known = self.catalogs.last_uses();
+        let mut known = self.catalogs.last_uses();
+        let question = Question {
+            what,
+            sql: &filled(&format!("({TABLES}) AS tables")),
+            kind: |it| (it.unlogged_names.len() < REMEMBERED).then(String::new),
+            meaning: |_| None,
+        };
+        let survey = self.ask_databases(question).await?;
+        // A database may have become known just before it would have been asked.
+        known.extend(self.catalogs.last_uses());
         let tables: HashMap<&String, &String> =
             known.iter().flat_map(|it| it.unlogged_paths.iter().zip(&it.unlogged_names)).collect();
         // The encoding of this session's database may lack the letters of a name.
@@ -42,12 +51,6 @@ impl Postgres {
         let paths = Vec::from_iter(tables.keys());
         let paths: Vec<String> = self.all(what, &sql, &[(&paths, Type::TEXT_ARRAY)]).await?;
         let found = paths.iter().filter_map(|it| tables.get(it).copied().cloned()).collect();
-        let question = Question {
-            what,
-            sql: &filled(&format!("({TABLES}) AS tables")),
-            kind: |it| (it.unlogged_names.len() < REMEMBERED).then(String::new),
-            meaning: |_| None,
-        };
-        Ok(self.ask_databases(question).await?.with(found))
+        Ok(survey.with(found))
     }
 }
