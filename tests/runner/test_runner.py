@@ -106,7 +106,7 @@ class Selection(unittest.TestCase):
     CONFIG = (ROOT / ".config/nextest.toml").read_text()
 
     def test_each_name_means_one_part_and_an_unknown_one_is_refused(self):
-        parts = choose(["all", "bench", "unit"], suites(1))
+        parts = choose(["all", "bench", "agent"], suites(1))
         self.assertEqual(len(parts), len({part.name for part in parts}))
         with self.assertRaisesRegex(ValueError, "no part units"):
             choose(["units"], suites(1))
