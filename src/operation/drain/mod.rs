@@ -27,8 +27,6 @@ use crate::{
 const BUDGET: Duration = Duration::from_millis(500);
 /// The shortest time between two polls of client activity. The wait is also at least twice as long as a poll took.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// The least time that the last try to pause waits for transactions, even if earlier PgBouncers used up the limit.
-const LEAST_PAUSE: Duration = Duration::from_millis(250);
 /// Interval between two requests when milliseconds count.
 const AGAIN: Duration = Duration::from_millis(3);
 
@@ -133,29 +131,8 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// The limits and the order of the next try to pause: a short one that `is_repeatable`, or the long last one.
     fn try_of(&self, is_repeatable: bool) -> PauseTry {
-        let (timeout, least) = match is_repeatable {
-            true => (self.options.wait(), self.options.budget() / 5),
-            false => (self.options.pause_timeout, LEAST_PAUSE),
-        };
-        let grace = match (is_repeatable, self.options.budget) {
-            (true, Some(_)) => least,
-            // A machine that is always slow must get its turn.
-            (true, None) => CALL_GRACE.min(self.options.wait() * (1 + self.planner.failures)),
-            (false, _) => CALL_GRACE,
-        };
-        PauseTry {
-            // A client that has come since can make this try fail. But a PgBouncer of the primary that pauses second has
-            // to do so while all sessions of the others end there, which can take longer than any short try.
-            is_unchained: is_repeatable && !self.planner.is_any_used(&self.held.on_nodes()),
-            is_repeatable,
-            timeout,
-            least,
-            grace,
-            first: self.planner.first(),
-            disconnectable: self.options.disconnectable.clone(),
-        }
+        self.planner.pause_try(&self.options, &self.held.on_nodes(), is_repeatable)
     }
 
     /// Polls client activity when that is due, and holds or resumes the databases that have only long transactions.

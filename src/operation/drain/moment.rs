@@ -10,15 +10,22 @@ use std::{
 
 use pgcm_postgres::observer::Session;
 
-use crate::operation::drain::{
-    activity::{ClientActivity, age},
-    jobs::Jobs,
+use crate::operation::{
+    drain::{
+        DrainOptions,
+        activity::{ClientActivity, age},
+        jobs::Jobs,
+    },
+    driver::run::CALL_GRACE,
+    held_clients::PauseTry,
 };
 
 /// After a failed try the pools open again, and a pause that meets a login causes errors. So the next try waits until they have
 /// not grown for this long, unless they go on for [`REFILL`].
 const CALM: Duration = Duration::from_millis(250);
 const REFILL: Duration = Duration::from_secs(3);
+/// The least time that the last try to pause waits for transactions, even if earlier PgBouncers used up the limit.
+const LEAST_PAUSE: Duration = Duration::from_millis(250);
 
 /// The database, user and application by which a repeated transaction is recognized.
 type Kind = (String, String, String);
@@ -41,7 +48,7 @@ pub(super) struct Planner {
     lengths: HashMap<Kind, BTreeSet<Duration>>,
     not_before: Duration,
     refills_until: Duration,
-    pub failures: u32,
+    failures: u32,
     /// The agents whose PgBouncers had a client at any poll.
     used: BTreeSet<String>,
 }
@@ -77,9 +84,35 @@ impl Planner {
         (self.now, self.clients, self.long) = (now, clients, long);
     }
 
-    /// Whether a PgBouncer of these `agents` had a client at any poll.
-    pub(super) fn is_any_used(&self, agents: &[&str]) -> bool {
-        agents.iter().any(|it| self.used.contains(*it))
+    /// The limits and the order of the next try to pause: a short one that `is_repeatable`, or the long last one.
+    /// `on_nodes` are the agents that pause on Postgres nodes.
+    pub(super) fn pause_try(
+        &self,
+        options: &DrainOptions,
+        on_nodes: &[&str],
+        is_repeatable: bool,
+    ) -> PauseTry {
+        let (timeout, least) = match is_repeatable {
+            true => (options.wait(), options.budget() / 5),
+            false => (options.pause_timeout, LEAST_PAUSE),
+        };
+        let grace = match (is_repeatable, options.budget) {
+            (true, Some(_)) => least,
+            // A machine that is always slow must get its turn.
+            (true, None) => CALL_GRACE.min(options.wait() * (1 + self.failures)),
+            (false, _) => CALL_GRACE,
+        };
+        PauseTry {
+            // Once the application machines have paused, the primary is busy ending their sessions, and its own PgBouncer may
+            // answer too late. So unused PgBouncers do not wait for their turn. A new client of theirs costs only this try.
+            is_unchained: is_repeatable && !on_nodes.iter().any(|it| self.used.contains(*it)),
+            is_repeatable,
+            timeout,
+            least,
+            grace,
+            first: self.first(),
+            disconnectable: options.disconnectable.clone(),
+        }
     }
 
     /// The shortest and the longest time that `one` may take. A length that it has exceeded by far does not count: that was
@@ -136,7 +169,7 @@ impl Planner {
     }
 
     /// By agent: the databases to drain first. Those that kept the last try waiting, or else those at the primary.
-    pub(super) fn first(&self) -> BTreeMap<String, Vec<String>> {
+    fn first(&self) -> BTreeMap<String, Vec<String>> {
         let stuck: BTreeSet<&String> = self.stuck.iter().map(|it| &it.database).collect();
         let held = self.jobs.held();
         let (mut first, mut have_others) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());

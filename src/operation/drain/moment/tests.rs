@@ -208,11 +208,23 @@ fn after_a_failed_try_the_next_waits_for_the_pools_to_stop_growing_but_not_for_e
 }
 
 #[test]
-fn a_pgbouncer_counts_as_used_from_its_first_client_on_and_not_because_a_try_has_failed() {
+fn unused_pgbouncers_of_nodes_pause_with_the_others_also_after_a_failed_try() {
     let mut planner = planner();
     planner.see(SECOND, clients(SECOND, Vec::new()));
     planner.fail(SECOND, Vec::new());
     planner.see(2 * SECOND, ClientActivity::default());
-    assert!(planner.is_any_used(&["pg01", "app01"]));
-    assert!(!planner.is_any_used(&["pg01", "pg02"]));
+    let options = DrainOptions {
+        timeout: 60 * SECOND,
+        budget: None,
+        pause_timeout: 5 * SECOND,
+        insists: false,
+        disconnectable: Vec::new(),
+        has_short_wait_limit: false,
+    };
+    let at_once = |on_nodes: &[&str], is_repeatable| {
+        planner.pause_try(&options, on_nodes, is_repeatable).is_unchained
+    };
+    assert!(at_once(&["pg01", "pg02"], true));
+    assert!(!at_once(&["pg01", "app01"], true), "it has had a client");
+    assert!(!at_once(&["pg01", "pg02"], false), "the last try takes no risk");
 }
