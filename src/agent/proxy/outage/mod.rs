@@ -71,13 +71,12 @@ pub struct Outages {
 }
 
 /// What is known of a server when its watch begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Acquaintance {
-    /// It has just come back, so it counts as reached.
-    Returned,
+#[derive(Debug, Clone, Copy)]
+struct WatchStart {
+    /// It has just come back from an outage.
+    was_reached: bool,
     /// It has just become the primary. It is watched at once if it has pools, because those are about to log in.
-    Successor,
-    Slight,
+    is_new: bool,
 }
 
 /// Why databases are held.
@@ -167,14 +166,13 @@ impl Outages {
                 continue;
             };
             let server = SocketAddr::new(primary, port);
-            let acquaintance = match (last.replace(server), returned.take()) {
-                (_, Some(it)) if it == server => Acquaintance::Returned,
-                (Some(it), _) if it != server => Acquaintance::Successor,
-                _ => Acquaintance::Slight,
+            let start = WatchStart {
+                was_reached: returned.take() == Some(server),
+                is_new: last.replace(server).is_some_and(|it| it != server),
             };
             let why = tokio::select! {
                 () = self.has_left(primary) => continue,
-                gone = self.until_gone(server, acquaintance, calm_until) => gone,
+                gone = self.until_gone(server, start, calm_until) => gone,
             };
             returned = (self.hold(server, why).await == End::Returned).then_some(server);
             if returned.is_some() && why == Gone::Silent {
@@ -196,12 +194,10 @@ impl Outages {
     async fn until_gone(
         &self,
         server: SocketAddr,
-        acquaintance: Acquaintance,
+        WatchStart { mut was_reached, mut is_new }: WatchStart,
         calm_until: Instant,
     ) -> Gone {
         let (mut was_connected, mut is_announced) = (true, false);
-        let mut was_reached = acquaintance == Acquaintance::Returned;
-        let mut is_new = acquaintance == Acquaintance::Successor;
         loop {
             let served = self.served(server).await;
             let is_connected = served.is_connected
