@@ -20,7 +20,7 @@ use crate::{
     observer::{
         Postgres, PostgresError,
         databases::Database,
-        listings::{Listing, Names},
+        listings::{Listings, Names},
         row, unlogged,
     },
     session::SessionError,
@@ -36,7 +36,7 @@ const RENEWED: Duration = Duration::from_secs(600);
 const REPEATED: Duration = Duration::from_secs(10);
 /// How many known databases are looked at again in one poll, as a share of all: together in half of [`RENEWED`].
 const RENEWAL_POLLS: usize = 60;
-/// After so many changes, a database shares that with the others.
+/// After so many changes, a database waits for its turn among the renewals.
 const RESTLESS: u32 = 5;
 
 /// The [`Xids`]. `age` counts up to the next transaction ID without taking one.
@@ -80,7 +80,7 @@ struct Look {
     uses: Option<Arc<Uses>>,
     /// The transactions before this one may have made its newest files.
     horizon: i64,
-    /// How many looks have found other files, since two were last [`RENEWED`] apart.
+    /// How many looks have found other files. A gap of [`RENEWED`] resets it.
     changes: u32,
     /// How many looks in a row have failed.
     failures: u32,
@@ -138,7 +138,7 @@ impl Look {
 #[derive(Default)]
 pub(super) struct Catalogs {
     looks: Mutex<HashMap<u32, Look>>,
-    listings: Mutex<HashMap<u32, Listing>>,
+    listings: Mutex<Listings>,
 }
 
 impl Catalogs {
@@ -147,7 +147,7 @@ impl Catalogs {
         self.lock().values().filter_map(|it| it.uses.clone()).collect()
     }
 
-    pub(super) fn listings(&self) -> MutexGuard<'_, HashMap<u32, Listing>> {
+    pub(super) fn listings(&self) -> MutexGuard<'_, Listings> {
         self.listings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -3,7 +3,10 @@
 //! Each of those is a file, also on a standby. A start of Postgres, a vacuum and temporary tables make and remove other files, so
 //! the time of a directory only says when to list it again.
 
-use std::{collections::HashMap, time::Instant};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Instant,
+};
 
 use serde::Deserialize;
 use tokio::time::timeout;
@@ -13,7 +16,7 @@ use crate::observer::{Postgres, PostgresError};
 
 /// So many databases are listed in one query.
 const AT_ONCE: usize = 10;
-/// Seconds until a database is listed again whose listing has failed also when it was alone.
+/// Seconds until a database is listed again whose listing has failed twice, the second time alone.
 const REST: u64 = 60;
 
 /// The directories that have one for each database.
@@ -53,12 +56,13 @@ struct Stamp {
 
 /// The last listing of a database.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Listing {
+struct Listing {
     /// From before the listing.
     stamp: Stamp,
     /// `None` if it has failed.
     names: Option<Names>,
-    was_alone: bool,
+    /// The listing before it has failed.
+    is_retry: bool,
 }
 
 impl Listing {
@@ -69,42 +73,112 @@ impl Listing {
     }
 }
 
+/// The last listing of each database, by its OID. Checks and the background task add to it at the same time.
+#[derive(Default)]
+pub(super) struct Listings(HashMap<u32, Listing>);
+
+impl Listings {
+    /// The names that still hold at these `stamps`, and the databases for each further query. It forgets all other databases.
+    fn plan(&mut self, stamps: &[Stamp]) -> (HashMap<u32, Names>, Vec<Vec<Stamp>>) {
+        let oids: HashSet<u32> = stamps.iter().map(|it| it.oid).collect();
+        self.0.retain(|oid, _| oids.contains(oid));
+        let (mut known, mut due, mut failed) = (HashMap::new(), Vec::new(), Vec::new());
+        for &stamp in stamps {
+            match self.0.get(&stamp.oid).map(|it| (it, it.names(&stamp))) {
+                Some((_, Some(names))) => drop(known.insert(stamp.oid, names)),
+                Some((last, None)) if last.names.is_none() => {
+                    let rests = last.is_retry && last.stamp.now.abs_diff(stamp.now) < REST;
+                    failed.extend((!rests).then_some(stamp));
+                }
+                _ => due.push(stamp),
+            }
+        }
+        due.sort_by_key(|it| self.0.get(&it.oid).map(|it| it.stamp.now));
+        // One with too many files must not keep others unknown.
+        (known, failed.chunks(1).chain(due.chunks(AT_ONCE)).map(Vec::from).collect())
+    }
+
+    /// Notes the answer to one query. It is empty if the query has failed.
+    fn note(&mut self, asked: &[Stamp], answer: &[Names]) {
+        for (place, &stamp) in asked.iter().enumerate() {
+            let last = self.0.get(&stamp.oid);
+            // Another caller may have listed it meanwhile.
+            if last.is_none_or(|it| it.names(&stamp).is_none()) {
+                let had_failed =
+                    |it: &Listing| it.names.is_none() && (it.is_retry || it.stamp.now != stamp.now);
+                let is_retry = asked.len() == 1 && last.is_some_and(had_failed);
+                let names = answer.get(place).copied();
+                self.0.insert(stamp.oid, Listing { stamp, names, is_retry });
+            }
+        }
+    }
+}
+
 impl Postgres {
     /// The names that the files of each database have now, by its OID. A database is missing if there was no time to list it.
     pub(super) async fn file_names(&self) -> Result<HashMap<u32, Names>, PostgresError> {
         let (begun, limit) = (Instant::now(), self.options.query_timeout / 4);
         let stamps: Vec<Stamp> =
             self.all("say which databases have changed", &format!("{PLACES}{STAMPS}"), &[]).await?;
-        let mut listings = self.catalogs.listings().clone();
-        let (mut all, mut due, mut failed) = (HashMap::new(), Vec::new(), Vec::new());
-        for &stamp in &stamps {
-            match listings.get(&stamp.oid).map(|it| (it, it.names(&stamp))) {
-                Some((_, Some(names))) => drop(all.insert(stamp.oid, names)),
-                Some((last, None)) if last.names.is_none() => {
-                    let rests = last.was_alone && last.stamp.now.abs_diff(stamp.now) < REST;
-                    failed.extend((!rests).then_some(stamp));
-                }
-                _ => due.push(stamp),
-            }
-        }
-        due.sort_by_key(|it| listings.get(&it.oid).map(|it| it.stamp.now));
-        // One with too many files must not keep others unknown.
-        for some in failed.chunks(1).chain(due.chunks(AT_ONCE)) {
-            let oids = Vec::from_iter(some.iter().map(|it| it.oid));
+        let (mut all, queries) = self.catalogs.listings().plan(&stamps);
+        for asked in queries {
+            let oids = Vec::from_iter(asked.iter().map(|it| it.oid));
             let (sql, parameters) = (format!("{PLACES}{NAMES}"), [(&oids as _, Type::OID_ARRAY)]);
             let listed = timeout(limit, self.all("list the files of databases", &sql, &parameters));
             let listed: Vec<Names> = listed.await.ok().and_then(Result::ok).unwrap_or_default();
-            for (place, &stamp) in some.iter().enumerate() {
-                let names = listed.get(place).copied();
-                listings.insert(stamp.oid, Listing { stamp, names, was_alone: some.len() == 1 });
-                all.extend(names.map(|it| (stamp.oid, it)));
-            }
+            self.catalogs.listings().note(&asked, &listed);
+            all.extend(oids.into_iter().zip(listed));
             if begun.elapsed() >= limit {
                 break;
             }
         }
-        let kept = stamps.iter().filter_map(|it| listings.remove_entry(&it.oid));
-        *self.catalogs.listings() = kept.collect();
         Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stamps(oids: &[u32], now: i64) -> Vec<Stamp> {
+        oids.iter().map(|&oid| Stamp { oid, changed: Some(0), now }).collect()
+    }
+
+    /// Lists the databases that are due `now`. Each query for database 1 fails. Returns the queries.
+    fn list(listings: &mut Listings, oids: &[u32], now: i64) -> Vec<Vec<u32>> {
+        let queries = listings.plan(&stamps(oids, now)).1.into_iter().map(|asked| {
+            let oids = Vec::from_iter(asked.iter().map(|it| it.oid));
+            listings.note(&asked, &vec![7; if oids.contains(&1) { 0 } else { oids.len() }]);
+            oids
+        });
+        queries.collect()
+    }
+
+    #[test]
+    fn a_database_that_cannot_be_listed_is_tried_alone_and_then_rests() {
+        for oids in [&[1, 2, 3][..], &[1]] {
+            let listings = &mut Listings::default();
+            assert_eq!(list(listings, oids, 1), [oids]);
+            assert_eq!(list(listings, oids, 2), Vec::from_iter(oids.chunks(1)));
+            let (known, queries) = listings.plan(&stamps(oids, 61));
+            assert_eq!((known.len(), queries.len()), (oids.len() - 1, 0));
+            assert_eq!(list(listings, oids, 62), [[1]]);
+        }
+    }
+
+    #[test]
+    fn two_callers_that_fail_together_count_as_one_failure() {
+        let mut listings = Listings::default();
+        listings.note(&stamps(&[2], 5), &[]);
+        listings.note(&stamps(&[2], 5), &[]);
+        assert_eq!(list(&mut listings, &[2], 6), [[2]]);
+    }
+
+    #[test]
+    fn the_failure_of_one_caller_does_not_replace_the_listing_of_another() {
+        let mut listings = Listings::default();
+        listings.note(&stamps(&[2], 5), &[7]);
+        listings.note(&stamps(&[2], 5), &[]);
+        assert_eq!(listings.plan(&stamps(&[2], 6)).0, [(2, 7)].into());
     }
 }
