@@ -1,5 +1,7 @@
 //! Whether the target has the extensions and libraries that queries need. No IO.
 
+use std::collections::BTreeMap;
+
 use crate::{
     model::{Check, Finding},
     rpc::agent::Agent,
@@ -9,8 +11,11 @@ use crate::{
 const FOR_ADMINISTRATORS: [&str; 5] =
     ["auth_delay", "auto_explain", "passwordcheck", "pg_prewarm", "pg_stat_statements"];
 
-/// Files that databases use, and that the target lacks.
-pub(crate) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
+/// Files that the target lacks, each with one of the databases that use it.
+pub(crate) fn missing_files(node: &str, missing: &BTreeMap<String, String>) -> Option<Finding> {
+    let missing = Vec::from_iter(
+        missing.iter().map(|(file, name)| format!("{file} (first seen in database {name})")),
+    );
     let words = format!(
         "databases use extensions whose files are missing or too old on {node}, so queries would fail there: {}",
         missing.join(", ")

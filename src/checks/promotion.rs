@@ -38,7 +38,7 @@ pub(crate) async fn findings(
     );
     findings.extend(blocked_replay(node, &blockers?));
     let missing = missing?;
-    findings.extend(extensions::missing_files(node, &missing.found));
+    findings.extend(extensions::missing_files(node, &missing.found_in));
     findings.extend(Finding::unasked(node, "the files of extensions", &missing));
     match archive.transpose() {
         Ok(takes) => findings.extend(takes.and_then(|takes| archive::slow_archive(node, takes))),

@@ -200,7 +200,10 @@ async fn a_target_without_the_files_of_an_extension_refuses() {
     // The catalog of a primary that has other files.
     for (change, words) in [
         ("pg_extension SET extversion = '99.1' WHERE extname = 'hstore'", "hstore 99.1 (its files"),
-        ("pg_proc SET probin = '$libdir/postgis-3' WHERE proname = 'hstore_in'", "$libdir/postgis"),
+        (
+            "pg_proc SET probin = '$libdir/postgis-3' WHERE proname = 'hstore_in'",
+            "$libdir/postgis-3 (first seen in database shop)",
+        ),
     ] {
         shop.batch_execute(&format!("UPDATE {change}")).await.expect("changed");
         finds(&checks, "extensions", Refuse, words).await;

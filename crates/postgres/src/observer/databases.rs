@@ -1,7 +1,7 @@
 //! Questions that only a session in each database can answer.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, HashSet},
     time::Duration,
 };
 
@@ -47,6 +47,8 @@ pub(super) struct Question<'a> {
 pub struct Survey {
     /// In order, and each once.
     pub found: Vec<String>,
+    /// For each name that a database has reported, the first such database.
+    pub found_in: BTreeMap<String, String>,
     /// How many databases were not asked, or did not answer, and are not like one that has.
     pub unasked: usize,
     /// The first of them, and the reason.
@@ -54,6 +56,13 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Notes the `answer` of one `database`.
+    fn note(&mut self, database: &str, answer: Vec<String>) {
+        for name in answer {
+            self.found_in.entry(name).or_insert_with(|| database.to_owned());
+        }
+    }
+
     /// Adds what was `found` in another way.
     pub(super) fn with(mut self, found: Vec<String>) -> Self {
         self.found.extend(found);
@@ -80,7 +89,7 @@ impl Postgres {
         // A known one answers for many, so the unknown ones must not use up its time.
         databases.sort_by_key(|(_, uses)| uses.is_none());
 
-        let (mut survey, mut found) = (Survey::default(), BTreeSet::new());
+        let mut survey = Survey::default();
         let (mut answered, mut alike) = (HashSet::new(), Vec::new());
         for (Database { name, .. }, uses) in databases {
             let kind = uses.as_deref().and_then(question.kind);
@@ -90,7 +99,7 @@ impl Postgres {
             }
             match self.ask_database(&name, &question, begun + limit).await {
                 Ok(names) => {
-                    found.extend(names);
+                    survey.note(&name, names);
                     answered.extend(kind);
                 }
                 Err(why) => {
@@ -101,9 +110,9 @@ impl Postgres {
         }
         for name in alike {
             let answer = self.ask_database(&name, &question, begun + SPARE_TIME.min(limit)).await;
-            found.extend(answer.unwrap_or_default());
+            survey.note(&name, answer.unwrap_or_default());
         }
-        Ok(Survey { found: found.into_iter().collect(), ..survey })
+        Ok(Survey { found: survey.found_in.keys().cloned().collect(), ..survey })
     }
 
     /// The answer of one `database`, or why there is none `until` then.
