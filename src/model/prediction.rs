@@ -15,6 +15,8 @@ const MOVE_MS: f64 = 400.0;
 const ROUND_TRIPS: f64 = 40.0;
 /// What one pool adds: its sessions end, and it logs in again. All pools share the processors of the two primaries.
 const LOGIN_MS: f64 = 16.0;
+/// What one database adds, also an unused one: a promotion searches its directory for unlogged tables, and flushes it.
+const DATABASE_MS: f64 = 1.5;
 /// The shutdown writes what has become dirty in about this time after the last checkpoint, and the target replays it.
 const DIRTY_SECONDS: f64 = 0.5;
 const WRITTEN_BYTES_PER_MS: f64 = 100_000.0;
@@ -33,6 +35,8 @@ pub struct Costs {
     pub dirty_bytes_per_second: u64,
     /// `shared_buffers` of the primary.
     pub buffer_bytes: u64,
+    /// The databases of the primary.
+    pub databases: u64,
     /// For how long the cluster manager would do nothing, and why.
     pub idle_ms: u64,
     pub idle_reason: String,
@@ -55,7 +59,7 @@ pub struct Prediction {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// `move`, `network`, `logins`, `checkpoint` or `idle`.
+    /// `move`, `network`, `logins`, `databases`, `checkpoint` or `idle`.
     pub name: String,
     /// The same for people.
     pub what: String,
@@ -67,12 +71,18 @@ impl Prediction {
     pub fn new(costs: &[&Costs], round_trip: Duration, history: &[Entry]) -> Self {
         let sum = |of: fn(&Costs) -> u64| costs.iter().map(|it| of(it) as f64).sum::<f64>();
         let (pools, dirty) = (sum(|it| it.pools), sum(|it| it.dirty_bytes_per_second));
+        let databases = sum(|it| it.databases);
         let round_trip_ms = round_trip.as_secs_f64() * 1_000.0;
         let checkpoint_ms = dirty * DIRTY_SECONDS / WRITTEN_BYTES_PER_MS
             + sum(|it| it.buffer_bytes) / BUFFER_BYTES_PER_MS;
         let work = [
             ("move", "the work of the cluster manager and Postgres".to_owned(), MOVE_MS),
             ("logins", format!("the logins of the pools ({pools})"), LOGIN_MS * pools),
+            (
+                "databases",
+                format!("the files of the databases ({databases})"),
+                DATABASE_MS * databases,
+            ),
             (
                 "checkpoint",
                 format!("the shutdown, at {:.0} MB of dirty pages a second", dirty / 1e6),
@@ -125,6 +135,7 @@ mod tests {
         assert_eq!(largest(usual.clone(), 1), "move");
         assert_eq!(largest(usual.clone(), 20), "network");
         assert_eq!(largest(Costs { pools: 400, ..usual.clone() }, 1), "logins");
+        assert_eq!(largest(Costs { databases: 1_000, ..usual.clone() }, 1), "databases");
         assert_eq!(
             largest(Costs { dirty_bytes_per_second: 200 << 20, ..usual.clone() }, 1),
             "checkpoint"

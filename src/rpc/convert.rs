@@ -45,7 +45,7 @@ macro_rules! alike {
 
 alike!(Pending, Pending: started_unix_ms, settings, lowered, raised, errors);
 alike!(Login, Login: user, database);
-alike!(Costs, Costs: pools, dirty_bytes_per_second, buffer_bytes, idle_ms, idle_reason);
+alike!(Costs, Costs: pools, dirty_bytes_per_second, buffer_bytes, idle_ms, idle_reason, databases);
 alike!(HotFile, HotFile: tablespace, node, fork, ranges);
 alike!(HotDatabase, HotDatabase: oid; files {
     sent: all(files),

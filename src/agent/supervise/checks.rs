@@ -246,6 +246,7 @@ impl SuperviseChecks {
             Costs {
                 dirty_bytes_per_second: self.postgres.dirty_rate(&before).await.unwrap_or(0),
                 buffer_bytes: before.buffer_bytes.unsigned_abs(),
+                databases: before.databases.unsigned_abs(),
                 idle_ms: millis(idle),
                 idle_reason: idle_reason.to_owned(),
                 ..Costs::default()

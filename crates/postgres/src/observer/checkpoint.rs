@@ -29,13 +29,14 @@ const WRITES: &str = "
     SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint AS wal_bytes,
            txid_snapshot_xmax(txid_current_snapshot()) AS transactions,
            (extract(epoch FROM clock_timestamp()) * 1000)::bigint AS unix_ms,
-           pg_size_bytes(current_setting('shared_buffers')) AS buffer_bytes";
+           pg_size_bytes(current_setting('shared_buffers')) AS buffer_bytes,
+           (SELECT count(*) FROM pg_database) AS databases";
 
 /// A rate is measured for at least this long.
 const SAMPLE: Duration = Duration::from_millis(100);
 const PAGE_BYTES: i64 = 8192;
 
-/// How much a primary has written until one moment.
+/// How much a primary has written until one moment, and its size.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub struct Writes {
     wal_bytes: i64,
@@ -43,6 +44,7 @@ pub struct Writes {
     unix_ms: i64,
     /// `shared_buffers`.
     pub buffer_bytes: i64,
+    pub databases: i64,
 }
 
 impl Postgres {
