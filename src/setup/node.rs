@@ -1,12 +1,11 @@
 //! The Postgres nodes of this machine.
 
-use std::io::Read;
-
 use pgcm_postgres::{
+    control_file::ControlFile,
     observer::{LocalPostgres, Postgres, PostgresOptions},
     pid_file::PidFile,
 };
-use pgcm_system::{files, user::Identity};
+use pgcm_system::user::Identity;
 
 use crate::{
     agent::start::supervise::postgres_options,
@@ -32,10 +31,7 @@ pub(super) async fn all() -> Result<Vec<Local>, SetupError> {
 pub(super) async fn examine(local: &mut Local) -> Result<String, SetupError> {
     let read = async {
         let (port, directory) = PidFile::listens(&local.data)?;
-        // The control file begins with it.
-        let mut bytes = [0; 8];
-        files::open(&local.data.join("global/pg_control")).ok()?.read_exact(&mut bytes).ok()?;
-        Some((port, directory, u64::from_ne_bytes(bytes)))
+        Some((port, directory, ControlFile::read(&local.data)?.system_identifier))
     };
     let read = Identity::of(USER)?.during(read).await.map_err(MachineError::Switch)?;
     let (port, directory, identifier) =

@@ -6,6 +6,7 @@
 //! Start with [`observer`], which has the questions of pgcm, and with [`session`], which opens every connection.
 
 pub mod conninfo;
+pub mod control_file;
 pub mod facts;
 mod fast_path;
 pub mod history;

@@ -158,6 +158,8 @@ pub struct Dynamic {
     pub ttl: Value,
     pub loop_wait: Value,
     pub retry_timeout: Value,
+    pub primary_stop_timeout: Value,
+    pub master_stop_timeout: Value,
     pub maximum_lag_on_failover: Value,
     pub ignore_slots: Value,
     /// Settings of Postgres, among others.
@@ -211,6 +213,12 @@ pub struct BeforeMode {
 }
 
 impl Dynamic {
+    /// Whether Patroni may kill a primary that takes long to stop.
+    pub fn limits_stops(&self) -> bool {
+        let limit = integer(&self.primary_stop_timeout).or(integer(&self.master_stop_timeout));
+        limit.is_some_and(|it| it > 0)
+    }
+
     /// How many standbys must have each commit as soon as a new primary accepts it, as far as the operator wants that.
     pub(super) fn wanted_standbys(&self) -> usize {
         match &self.before_mode {

@@ -4,7 +4,11 @@
 //! stops Postgres itself, if clients are held for exactly this stop. If pgcm has not asked for it, but a person has, the
 //! [`StopInterceptor`] holds them first. In all other cases nothing happens.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::OptionFuture;
 use nix::{
@@ -12,10 +16,13 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_postgres::{observer::LocalPostgres, pid_file::PidFile};
+use pgcm_postgres::{control_file::ControlFile, observer::LocalPostgres, pid_file::PidFile};
 use pgcm_system::{poll, span::millis};
 use slog::{Logger, info, warn};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -30,6 +37,8 @@ use crate::{
 
 /// Limit for the stop itself. Only after it can Patroni release its lock while an archiver still works.
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
+/// In a wanted stop of the primary, [`STOP_LIMIT`] begins when the shutdown checkpoint is written, or after this long.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(10);
 /// Limit for the decision whether to stop Postgres.
 const DECISION_LIMIT: Duration = Duration::from_millis(200);
 /// Limit for finding out whether somebody has asked for a stop. A stop after a failure can be delayed by this much.
@@ -37,6 +46,7 @@ const WANTED_LIMIT: Duration = Duration::from_millis(400);
 /// Patroni runs the command just after its CHECKPOINT. An operator's own command may come in between.
 const JUST_NOW: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What supervise needs to answer.
 pub struct Hook {
@@ -97,34 +107,64 @@ impl Hook {
     async fn stop_for_move(&self, caller: &Caller, request: &MoveRequest) {
         let begun = Instant::now();
         let decision = async { tokio::join!(self.holds_lock(), self.postmaster()) };
-        let Ok((true, Some(pid))) = timeout(DECISION_LIMIT, decision).await else { return };
+        let Ok((true, Some((pid, data)))) = timeout(DECISION_LIMIT, decision).await else { return };
         if self.manager.open_request().as_ref() != Some(request) || !signal(caller, pid) {
             return;
         }
         let withdrawal = self.manager.asked().and_then(|asked| asked.withdrawal);
         let withdrawn = OptionFuture::from(withdrawal.as_ref().map(|it| it.now()));
-        if tokio::join!(self.has_ended(pid), withdrawn).0 {
+        if tokio::join!(self.has_ended(pid, data), withdrawn).0 {
             info!(self.log, "stopped Postgres for the planned failover"; "event" => "patroni.stop.done",
                 "took_ms" => millis(begun.elapsed()), "to" => &request.target);
         }
     }
 
     async fn stop(&self, caller: &Caller) {
-        if let Ok(Some(pid)) = timeout(DECISION_LIMIT, self.postmaster()).await
+        if let Ok(Some((pid, data))) = timeout(DECISION_LIMIT, self.postmaster()).await
             && signal(caller, pid)
         {
-            self.has_ended(pid).await;
+            self.has_ended(pid, data).await;
         }
     }
 
-    async fn has_ended(&self, pid: Pid) -> bool {
-        let has_ended =
-            poll::until(STOP_LIMIT, POLL_INTERVAL, || kill(pid, None) == Err(Errno::ESRCH)).await;
+    /// Waits for the end of Postgres, for as long as that is faster than leaving it to Patroni.
+    async fn has_ended(&self, pid: Pid, data: PathBuf) -> bool {
+        let begun = Instant::now();
+        let patience = async {
+            let _ = timeout(CHECKPOINT_LIMIT, self.await_checkpoint(data)).await;
+            sleep(STOP_LIMIT).await;
+        };
+        let is_gone = || kill(pid, None) == Err(Errno::ESRCH);
+        let has_ended = tokio::select! {
+            has_ended = poll::until(CHECKPOINT_LIMIT + STOP_LIMIT, POLL_INTERVAL, is_gone) => has_ended,
+            () = patience => false,
+        };
         if !has_ended {
             warn!(self.log, "Postgres takes long to stop; Patroni waits for the rest";
-                "event" => "patroni.stop.late", "limit_ms" => millis(STOP_LIMIT));
+                "event" => "patroni.stop.late", "limit_ms" => millis(begun.elapsed()));
         }
         has_ended
+    }
+
+    /// Returns when the primary has written its shutdown checkpoint, or if Patroni may not want to wait for that.
+    async fn await_checkpoint(&self, data: PathBuf) {
+        // `primary_stop_timeout` begins only after this command, so a wait here would extend it.
+        if self.manager.dynamic.lock().limits_stops() {
+            return;
+        }
+        loop {
+            let data = data.clone();
+            // The disk may hang.
+            let control = spawn_blocking(move || ControlFile::read(&data)).await.ok().flatten();
+            if !control.is_some_and(ControlFile::lacks_shutdown_checkpoint) {
+                return;
+            }
+            sleep(CHECKPOINT_POLL_INTERVAL).await;
+            // Without its lock, Patroni stops Postgres in its main loop, and its watchdog runs out meanwhile.
+            if timeout(WANTED_LIMIT, self.manager.api.has_lock()).await != Ok(true) {
+                return;
+            }
+        }
     }
 
     /// Whether a failover is moving the primary now.
@@ -133,9 +173,10 @@ impl Hook {
         holder.is_some_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
     }
 
-    async fn postmaster(&self) -> Option<Pid> {
+    /// The process of Postgres, and its data directory.
+    async fn postmaster(&self) -> Option<(Pid, PathBuf)> {
         let directory = self.manager.postgres.data_directory().await.ok()??;
-        Some(Pid::from_raw(i32::try_from(PidFile::read(&directory)?.pid).ok()?))
+        Some((Pid::from_raw(i32::try_from(PidFile::read(&directory)?.pid).ok()?), directory))
     }
 }
 

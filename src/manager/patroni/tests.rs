@@ -261,3 +261,16 @@ async fn the_last_configuration_counts_while_patroni_does_not_answer() {
         assert!(seen.members[0].is_potential, "{seen:?}");
     }
 }
+
+#[test]
+fn a_limit_for_stops_counts_under_both_names_and_the_newer_one_wins() {
+    for (text, limits) in [
+        ("{}", false),
+        (r#"{"primary_stop_timeout": "30"}"#, true),
+        (r#"{"master_stop_timeout": 30}"#, true),
+        (r#"{"primary_stop_timeout": 0, "master_stop_timeout": 30}"#, false),
+    ] {
+        let dynamic: Dynamic = serde_json::from_str(text).expect("JSON");
+        assert_eq!(dynamic.limits_stops(), limits, "{text}");
+    }
+}

@@ -46,6 +46,25 @@ async fn with_the_hook_pgcm_stops_the_old_primary_and_without_it_patroni_does() 
     goal(what, with, without.saturating_sub(Duration::from_millis(500)));
 }
 
+/// Keeps the shutdown checkpoint from being written for three seconds.
+const SLOW_HOOK: &str = r#"cat > /var/lib/postgresql/slow-hook <<'END'
+pid=$(psql -XAtc "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+kill -STOP $pid
+(sleep 3; kill -CONT $pid) &
+exec /usr/bin/pgcm before-stop
+END"#;
+
+#[tokio::test]
+async fn the_hook_waits_for_a_slow_shutdown_checkpoint() {
+    let cluster = Cluster::whole().await;
+    let since = clock::unix_ms();
+    let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
+    cluster.shell_on_nodes(SLOW_HOOK).await;
+    run_before_stop(&cluster, "bash /var/lib/postgresql/slow-hook").await;
+    failovers(&cluster, "with a slow shutdown").await;
+    assert_eq!(stops(&cluster, since).await, rounds());
+}
+
 /// Runs pgcm's command as Patroni does, and notes how many milliseconds that takes.
 const TIMED_HOOK: &str = "cat > /var/lib/postgresql/timed-hook <<'END'
 begun=${EPOCHREALTIME/./}
