@@ -186,6 +186,36 @@ async fn a_connection_that_was_cut_is_not_used_again() {
 }
 
 #[tokio::test]
+async fn a_second_connection_stays_open_only_while_a_promotion_is_expected() {
+    let server = start_postgres().await;
+    let client = connect(server.port, "postgres").await.expect("connected");
+    let sessions = async || {
+        let sql = "SELECT array_agg(pid ORDER BY pid) FROM pg_stat_activity WHERE application_name = 'pgcm supervise'";
+        Vec::from_iter(value(&client, sql).await.split(',').map(str::to_owned))
+    };
+    let asked = postgres(&server);
+    asked.expect_promotion(Duration::from_secs(3_600)).await;
+    let before = sessions().await;
+    tokio::try_join!(asked.facts(), asked.commits()).expect("answers");
+    assert_eq!((before.len(), &sessions().await), (2, &before));
+    asked.expect_promotion(Duration::ZERO).await;
+    eventually("one is left", async || sessions().await.len() == 1).await;
+}
+
+#[tokio::test]
+async fn the_control_file_shows_when_the_shutdown_checkpoint_is_written() {
+    let server = start_postgres().await;
+    let asked = postgres(&server);
+    let data = asked.data_directory().await.expect("an answer").expect("a local server");
+    let read = || pgcm_postgres::control_file::ControlFile::read(&data).expect("readable");
+    let facts = asked.facts().await.expect("facts");
+    assert_eq!(read().system_identifier.to_string(), facts.system_identifier);
+    assert!(read().lacks_shutdown_checkpoint());
+    server.signal(Signal::SIGINT);
+    eventually("it is written", async || !read().lacks_shutdown_checkpoint()).await;
+}
+
+#[tokio::test]
 async fn a_postgres_that_is_away_is_named_by_its_socket() {
     let dir = tempfile::tempdir().expect("a directory");
     let asked = Postgres::new(PostgresOptions {

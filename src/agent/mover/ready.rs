@@ -10,7 +10,7 @@ use pgcm_postgres::{
 };
 use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::warn;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     agent::mover::{
@@ -88,7 +88,9 @@ impl Mover<Postgres> {
         let (begun, ended) = (Instant::now(), Mutex::default());
         let ready = async {
             if self.postgres.in_recovery().await? {
-                return self.catch_up(limit, &ended).await.map(|()| Duration::ZERO);
+                let _ = timeout(limit / 2, self.postgres.expect_promotion(PREPARED_FOR)).await;
+                let left = limit.saturating_sub(begun.elapsed());
+                return self.catch_up(left, &ended).await.map(|()| Duration::ZERO);
             }
             let took = self.checkpoints(limit).await?;
             if moves {

@@ -1,6 +1,9 @@
-//! The connections that queries share. Their number has a limit, and only one stays open while no query runs.
+//! The connections that queries share. Their number has a limit, and usually only one stays open while no query runs.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_postgres::Client;
@@ -26,6 +29,8 @@ struct State {
     idle: Vec<Client>,
     /// Queries that run or wait for a turn.
     queries: usize,
+    /// Until then a second connection stays open. The first query after that closes it.
+    spare_until: Option<Instant>,
 }
 
 /// The right to run one query.
@@ -47,6 +52,10 @@ impl Pool {
             turn.permit = self.turns.acquire().await.ok();
         }
         turn
+    }
+
+    pub(super) fn keep_spare(&self, until: Instant) {
+        self.state().spare_until = Some(until);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -72,7 +81,8 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.pool.state();
         state.queries -= 1;
-        let kept = state.queries.clamp(1, TURNS);
+        let spare = usize::from(state.spare_until.is_some_and(|it| Instant::now() < it));
+        let kept = state.queries.clamp(1 + spare, TURNS);
         state.idle.truncate(kept);
     }
 }
