@@ -149,6 +149,10 @@ async fn a_pool_whose_login_a_crash_hold_has_ended_logs_in_without_waiting_for_i
     pauser.resume_in_outage(&["app".to_owned()].into()).await;
     pauser.end_outage();
     ends("the client is served", client).await.unwrap().unwrap();
+    eventually("the rush is over", async || !pauser.status().borrow().is_rush).await;
+    // Waiting for something not to happen: a pool without a waiting client logs in later.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    has(&pgbouncer, Setting::ServerLoginRetry, 0.2).await;
     pauser.stop().await;
     has(&pgbouncer, Setting::ServerLoginRetry, own).await;
 }

@@ -55,7 +55,7 @@ pub(super) struct EndedLogins {
 }
 
 impl EndedLogins {
-    /// Drops what another attempt than that with this `token` has left, which may have held only single databases.
+    /// Resets the count when the attempt with this `token` follows another one.
     pub(super) fn count_for(&self, token: i64) {
         if self.token.swap(token, Relaxed) != token {
             self.count.store(0, Relaxed);
