@@ -9,7 +9,7 @@ use tokio_postgres::SimpleQueryRow;
 use crate::pgbouncer::{
     ConsoleError, FILE, Session,
     columns::{Columns, address},
-    shown::{Blocker, BusyClient, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
+    shown::{Blocker, BusyClient, CLIENT_LIMITS, CONSOLE, Pool, Request, ShownDatabase},
 };
 
 /// Lists the connections to Postgres.
@@ -235,15 +235,21 @@ impl Session {
     /// The used connections that PgBouncer gives to no other client, because their database has moved. Each comes with
     /// its server.
     pub async fn outdated(&self) -> Result<Vec<(SocketAddr, Blocker)>, ConsoleError> {
-        let place = |row: &SimpleQueryRow| {
-            let port = row.number("port")?.try_into().ok()?;
-            Some(SocketAddr::new(address(row)?, port))
-        };
         let servers = self.used_servers().await?.into_iter();
         let outdated = servers.filter(|row| row.number("close_needed") == Some(1));
         let (places, rows): (Vec<_>, Vec<_>) =
             outdated.filter_map(|row| Some((place(&row)?, row))).unzip();
         Ok(places.into_iter().zip(self.with_clients(rows).await?).collect())
+    }
+
+    /// The connections to Postgres that are logging in, are being tested, or have a client.
+    pub async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
+        let request = |row: &SimpleQueryRow| {
+            row.text("state").filter(|it| ["new", "tested", "active"].contains(it))?;
+            let mark = ["ptr", "request_time"].map(|it| row.text(it).unwrap_or_default());
+            Some(Request { server: place(row)?, mark: mark.join(" ") })
+        };
+        Ok(self.run(SERVERS).await?.iter().filter_map(request).collect())
     }
 
     /// Those connections to Postgres that a client uses now.
@@ -348,6 +354,11 @@ impl Session {
         let rows = self.run(command).await?;
         rows.first().ok_or(ConsoleError::Column { command, column })?.required(command, column)
     }
+}
+
+/// The other end of a connection. `None` for a Unix socket.
+fn place(row: &SimpleQueryRow) -> Option<SocketAddr> {
+    Some(SocketAddr::new(address(row)?, row.number("port")?.try_into().ok()?))
 }
 
 /// How long the `client` has waited for the answer to its query.

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     fmt,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -144,6 +144,14 @@ pub enum Flow {
     Active,
     /// Paused or suspended. Some transactions may still be open.
     Held,
+}
+
+/// A connection on which PgBouncer may be waiting for Postgres.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Request {
+    pub server: SocketAddr,
+    /// Names the connection, and the second in which Postgres has last sent something on it.
+    pub mark: String,
 }
 
 /// An open transaction that prevents a PAUSE from completing.

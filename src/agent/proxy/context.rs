@@ -10,7 +10,7 @@ use crate::model::{ClusterView, DETACHED, DISCONNECTED, Primary};
 /// The names that a template can use.
 ///
 /// Values that change all the time (lag, time of observation) are missing on purpose: each change of a rendered file
-/// causes a RELOAD. `readers` changes only if a standby lags too far, or has caught up.
+/// causes a RELOAD. `readers` changes only if a standby lags too far or is silent, and when it is back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Context {
     /// The primary's address; `{{.Host}}` in older templates.
@@ -34,6 +34,9 @@ pub struct Context {
     #[serde(skip)]
     pub(super) usual_port: Option<u16>,
 }
+
+/// The variable for the standbys that clients may read from.
+pub(super) const READERS: &str = "readers";
 
 /// The variable for a PgBouncer that serves the Postgres of its own node. It is that server, or the primary while clients
 /// are connected that came here to write.
@@ -93,6 +96,17 @@ impl Context {
     /// Whether clients may read from a standby.
     pub fn has_readers(&self) -> bool {
         !self.readers.is_empty()
+    }
+
+    /// The addresses of the standbys that clients may read from.
+    pub(super) fn readers(&self) -> impl Iterator<Item = IpAddr> {
+        self.readers.iter().filter_map(|it| it.address)
+    }
+
+    /// This context without the readers whose address `is_left_out`.
+    pub(super) fn without_readers(mut self, is_left_out: impl Fn(IpAddr) -> bool) -> Self {
+        self.readers.retain(|it| !it.address.is_some_and(&is_left_out));
+        self
     }
 
     /// The contexts of this cluster now, and right after each standby became the primary. Templates must work for all.

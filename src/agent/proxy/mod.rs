@@ -25,6 +25,7 @@ pub mod render_check;
 mod review;
 pub mod route;
 mod routing;
+mod silent_readers;
 pub mod state;
 mod supervise_web;
 pub mod template;
@@ -52,7 +53,7 @@ use crate::{
         pause::Pauser,
         proxy::{
             applied::Followed,
-            context::Context,
+            context::{Context, READERS},
             desired::{Desired, desired},
             destinations::Destinations,
             follow::Follower,
@@ -63,6 +64,7 @@ use crate::{
             render::{RenderError, Renderer, Template, Written},
             render_check::{Judgement, RenderCheck},
             routing::Routing,
+            silent_readers::SilentReaders,
             state::{Leader, Part},
         },
     },
@@ -102,6 +104,7 @@ pub struct Proxy {
     wake: Arc<Notify>,
     followed: Followed,
     routing: Routing,
+    silent_readers: SilentReaders,
     /// The other cluster of a major upgrade that has not ended.
     passive: Option<ClusterView>,
     now: ProxyState,
@@ -127,6 +130,7 @@ impl Proxy {
             wake: Arc::default(),
             followed: Followed::default(),
             routing: Routing::default(),
+            silent_readers: SilentReaders::default(),
             passive: None,
             now: ProxyState::default(),
             state: watch::Sender::default(),
@@ -176,6 +180,7 @@ impl Proxy {
         }
         tasks.spawn(self.wake_on_found());
         tasks.spawn(self.wake_on_edit());
+        tasks.spawn(self.silent_readers.task(Arc::clone(&self.wake), self.log.clone()));
         let install = |template: &Template| {
             let handling = template.handling.clone()?;
             Some(Installation::start(&template.target, handling, &mut tasks, &self.log))
@@ -216,7 +221,7 @@ impl Proxy {
             self.note(Part::Nodes, None);
         }
         self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
-        let read = read.or_else(|| self.after_edit());
+        let read = read.or_else(|| self.after_local_change());
         let (mut change, mut errors) = (Change::Nothing, BTreeMap::new());
         if let Some((wanted, followed)) = &read {
             // If the disk hangs, the tasks that resume PgBouncer must continue.
@@ -241,6 +246,9 @@ impl Proxy {
             tokio::task::block_in_place(|| self.check_templates(wanted));
             self.note_files(&errors);
             self.publish();
+        }
+        if self.now.proven && self.renderer.uses(READERS) {
+            self.silent_readers.look(&self.processes).await;
         }
     }
 

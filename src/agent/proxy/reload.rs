@@ -15,7 +15,7 @@ use crate::{
         Console, ConsoleError, Session,
         files::Refusal,
         sandbox::SandboxError,
-        shown::{Place, ShownDatabase, difference, forgotten},
+        shown::{Place, Request, ShownDatabase, difference, forgotten},
     },
 };
 
@@ -96,6 +96,14 @@ impl Process {
     /// The file that PgBouncer was started with, once it is known.
     pub fn file(&self) -> Option<&PathBuf> {
         self.file.as_ref()
+    }
+
+    /// The connections on which this PgBouncer may be waiting for Postgres.
+    pub(super) async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
+        match &self.session {
+            Some(session) => session.requests().await,
+            None => self.console.connect().await?.requests().await,
+        }
     }
 
     /// Sends RELOAD after a `change`, or if a database is not where it is `expected`.

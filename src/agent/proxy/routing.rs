@@ -137,12 +137,14 @@ impl Proxy {
         Some((Desired { address, view: Some(view), doubt: None }, followed))
     }
 
-    /// What was followed last, if somebody has edited a file while nobody names the primary.
-    pub(super) fn after_edit(&self) -> Option<(Desired, Followed)> {
+    /// What was followed last, if the files must change while nobody names the primary: after an edit, or for a reader.
+    pub(super) fn after_local_change(&self) -> Option<(Desired, Followed)> {
         let view = self.routing.link.followed.borrow().clone()?;
         let address = view.primary.address;
         let is_due = self.address().is_none_or(|it| it == address)
-            && (self.now.has_pending_edit || block_in_place(|| self.renderer.is_edited()));
+            && (self.now.has_pending_edit
+                || self.silent_readers.have_changed()
+                || block_in_place(|| self.renderer.is_edited()));
         is_due.then(|| (Desired { address, view: Some(view), doubt: None }, self.followed.clone()))
     }
 
@@ -153,7 +155,7 @@ impl Proxy {
 
     /// The template variables for the primary in `wanted`, with `local_or_primary` set for this machine.
     pub(super) fn context(&mut self, wanted: &Desired) -> Context {
-        let context = Context::new(wanted.address, wanted.view.as_ref());
+        let context = self.silent_readers.apply(Context::new(wanted.address, wanted.view.as_ref()));
         let Routing { own: Some((name, address)), writers, other_primary, .. } = &mut self.routing
         else {
             return context;

@@ -2,6 +2,7 @@
 
 use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::*;
 use crate::support::stage::standby;
@@ -20,6 +21,15 @@ async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) 
     put(etcd, CLUSTER, &serde_json::to_string(&view).unwrap()).await;
 }
 
+async fn reads_from(world: &World, expected: &str) {
+    eventually(expected, async || {
+        let shown = world.pgbouncer.databases().await;
+        let pool = shown.into_iter().find(|database| database.name == "app_ro");
+        equal(pool.and_then(|pool| pool.host).unwrap_or_default(), expected)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload() {
     let mut world = world(POLL).await;
@@ -33,12 +43,7 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
         (&["pg02"], "127.0.0.12"),
     ] {
         publish_readers(&world.etcd, readers, 0).await;
-        eventually(expected, async || {
-            let shown = world.pgbouncer.databases().await;
-            let pool = shown.into_iter().find(|database| database.name == "app_ro");
-            equal(pool.and_then(|pool| pool.host).unwrap_or_default(), expected)
-        })
-        .await;
+        reads_from(&world, expected).await;
         assert_eq!(world.host().await, ONE);
         world.until("it is proven", |state| state.proven).await;
         let reloads = world.reload_count();
@@ -47,4 +52,40 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
         world.until("more looks", |state| state.proven_unix_ms > begun + 500).await;
         assert_eq!(world.reload_count(), reloads, "{expected}");
     }
+}
+
+/// A machine that answers nobody: the kernel ignores new connections while the queue of a listener is full.
+async fn silence(host: &str, port: u16) -> (tokio::net::TcpListener, TcpStream) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(format!("{host}:{port}").parse().unwrap()).unwrap();
+    (socket.listen(0).unwrap(), TcpStream::connect((host, port)).await.unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_silent_too() {
+    let (postgres, world) = (start_postgres().await, world(POLL).await);
+    let port = postgres.port;
+    let (primary, (standby, _queued)) = (silence(ONE, port).await, silence(TWO, port).await);
+    let hosts = "{{ readers | join(',', attribute='address') or '127.0.0.1' }}";
+    let pools = format!(
+        "{DATABASES}app_ro = host={hosts} port={port} dbname=postgres\n\
+         [pgbouncer]\nserver_connect_timeout = 3600\nserver_login_retry = 0.2\n"
+    );
+    write_template(&world.pgbouncer, &pools);
+    reads_from(&world, "127.0.0.1").await;
+    publish_readers(&world.etcd, &["pg02"], 0).await;
+    reads_from(&world, TWO).await;
+    let client = tokio::spawn(connect(world.pgbouncer.port, "app_ro"));
+    // Waiting for something not to happen.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert!(!client.is_finished());
+    drop(primary);
+    ends("the reader is served elsewhere", client).await.unwrap().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = standby.accept().await {
+            let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    reads_from(&world, TWO).await;
 }
