@@ -31,19 +31,20 @@ SQL
 primary() { in_node app01 sh -c 'pgcm status --output json | jq -er .cluster.primary.name' < /dev/null; }
 on_primary() { as_postgres "$(primary)" psql -Xq -v ON_ERROR_STOP=1 "$@" > /dev/null; }
 
-# Delays each packet that a machine sends to another one by half of $round_trip_ms. The clients are outside.
+# Delays each packet that a machine gets from another one by half of $round_trip_ms. The clients are outside. At the
+# sender, Linux would count the delayed packets as unsent, and throttle their connection.
 begin_delay() {
   local own
   own=$(in_node "$1" hostname --ip-address < /dev/null)
   in_node "$1" sh -ec "cat > /root/delay.py
     systemd-run --quiet --collect --unit delay --nice -15 python3 /root/delay.py 7 $((round_trip_ms / 2))
     iptables -N DELAY
-    iptables -A DELAY -m iprange --dst-range ${own%.*}.11-${own%.*}.14 -j NFQUEUE --queue-num 7 --queue-bypass
-    iptables -I OUTPUT ! -o lo -j DELAY" < "$root/tests/bench/production/delay.py"
+    iptables -A DELAY -m iprange --src-range ${own%.*}.11-${own%.*}.14 -j NFQUEUE --queue-num 7 --queue-bypass
+    iptables -I INPUT ! -i lo -j DELAY" < "$root/tests/bench/production/delay.py"
 }
 
 end_delay() {
-  in_node "$1" sh -c 'iptables -D OUTPUT ! -o lo -j DELAY; iptables -F DELAY; iptables -X DELAY; systemctl stop delay' < /dev/null
+  in_node "$1" sh -c 'iptables -D INPUT ! -i lo -j DELAY; iptables -F DELAY; iptables -X DELAY; systemctl stop delay' < /dev/null
 }
 
 delay() {

@@ -5,7 +5,10 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{docker::cluster::Cluster, measure::millis};
+use crate::{
+    docker::cluster::{Cluster, has_patroni},
+    measure::millis,
+};
 
 /// The parts of a wait, in their order.
 pub(super) const PARTS: [&str; 7] =
@@ -63,11 +66,16 @@ impl Profile {
 
 /// When the resource agent on `node` last began and ended this `action`. `None` with Patroni.
 async fn last_action(cluster: &Cluster, node: &str, action: &str) -> Option<std::ops::Range<f64>> {
-    let log = cluster.shell(node, "journalctl --since -3min --output cat").await;
-    let is_it = |it: &Value| it["event"] == "agent.action.end" && it["action"] == action;
-    let line = log.lines().filter_map(json).rfind(is_it)?;
-    let end = unix_ms(line["ts"].as_str()?);
-    Some(end - line["elapsed_ms"].as_f64()?..end)
+    let command = "journalctl --since -3min --identifier pacemaker-controld --output short-unix";
+    let log = cluster.shell(node, command).await;
+    let last = |words: &str| {
+        let line =
+            log.lines().rfind(|it| it.contains(&format!("{words} of {action} operation")))?;
+        Some(line.split(' ').next()?.parse::<f64>().ok()? * 1_000.0)
+    };
+    let found = last("execution").zip(last("Result"));
+    assert!(found.is_some() || has_patroni(), "Pacemaker has not logged {action} on {node}");
+    found.map(|(start, end)| start..end)
 }
 
 fn json(line: &str) -> Option<Value> {
