@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::model::change::{Change, Entry, Kind};
 
 /// What the cluster manager, Postgres and pgcm compute in one move.
-const MOVE_MS: f64 = 400.0;
+const MOVE_MS: f64 = 500.0;
 /// The round trips of a move that follow one another, with a login and the first commit.
-const ROUND_TRIPS: f64 = 40.0;
+const ROUND_TRIPS: f64 = 50.0;
 /// What one pool adds: its sessions end, and it logs in again. All pools share the processors of the two primaries.
 const LOGIN_MS: f64 = 16.0;
 /// What one database adds, also an unused one: a promotion searches its directory for unlogged tables, and flushes it.
@@ -149,7 +149,7 @@ mod tests {
         let round_trip = Duration::from_secs_f64(1.0 / ROUND_TRIPS);
         let costs = Costs { idle_ms: 1_000, ..Costs::default() };
         let first = Prediction::new(&[&costs], round_trip, &[]);
-        assert_eq!((first.wait_ms, first.earlier_moves), (2_400, 0));
+        assert_eq!((first.wait_ms, first.earlier_moves), (2_500, 0));
         let past = |(outcome, waited_ms): (&str, u64)| {
             let (kind, outcome, prediction) =
                 (Kind::Planned, outcome.to_owned(), Some(first.clone()));
@@ -165,7 +165,7 @@ mod tests {
         let history =
             [("done", 9_000), ("put_back", 25_000), ("done", 3_200), ("done", 3_200)].map(past);
         let next = Prediction::new(&[&costs], round_trip, &history);
-        assert_eq!((next.wait_ms, next.earlier_moves, next.work_ms), (3_200, 3, 400));
+        assert_eq!((next.wait_ms, next.earlier_moves, next.work_ms), (3_200, 3, 500));
         assert_eq!(Vec::from_iter(next.parts.iter().map(|it| it.ms)), [1_200, 1_000, 1_000]);
     }
 }
