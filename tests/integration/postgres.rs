@@ -5,20 +5,13 @@ use crate::support;
 use std::time::{Duration, Instant};
 
 use agent::local::Local;
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::Signal;
 use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresOptions};
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
 use support::{
     eventually,
-    postgres::{
-        Postgres as Server, connect, reconfigure, start_postgres, start_postgres_with,
-        start_standby, value,
-    },
-    process::directory,
+    postgres::{Postgres as Server, connect, reconfigure, start_postgres, start_standby, value},
 };
 
 /// The SQL of the resource agent, which is a program and no library.
@@ -129,47 +122,6 @@ async fn nothing_burdens_an_idle_primary_and_a_checkpoint_ends() {
     // Either the session or the checkpoint is late.
     let words = chain(&error).to_string();
     assert!(words.ends_with("within 0ns"), "{words}");
-}
-
-#[tokio::test]
-async fn a_new_segment_is_begun_unless_the_current_one_is_almost_empty() {
-    let server = start_postgres().await;
-    let client = connect(server.port, "postgres").await.expect("connected");
-    let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
-    for (bytes, is_new) in [(200_000, true), (1_000, false)] {
-        let write = format!(
-            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))"
-        );
-        client.batch_execute(&write).await.expect("written");
-        let before = value(&client, segment).await;
-        assert_eq!(postgres(&server).begin_segment().await.expect("done"), is_new);
-        assert_eq!(value(&client, segment).await != before, is_new, "{bytes} bytes");
-    }
-}
-
-#[tokio::test]
-async fn a_checkpoint_removes_no_segment_that_a_standby_without_a_slot_still_needs() {
-    for (kept, is_new) in [("wal_keep_size=0", false), ("wal_keep_size=16MB", true)] {
-        let server = start_postgres_with(directory(), &[kept]).await;
-        let standby = start_standby(&server, "pg02").await;
-        let client = connect(server.port, "postgres").await.expect("connected");
-        let streaming =
-            "SELECT coalesce(max(pid), 0) FROM pg_stat_replication WHERE state = 'streaming'";
-        let sender = async || value(&client, streaming).await.parse().ok().filter(|it| *it != 0);
-        let sender = Pid::from_raw(eventually("the standby streams", sender).await);
-        kill(sender, Signal::SIGSTOP).unwrap();
-        let write =
-            "SELECT pg_logical_emit_message(false, '', repeat('x', 5000000)); CREATE TABLE last ()";
-        client.batch_execute(write).await.expect("written");
-        let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
-        let before = value(&client, segment).await;
-        postgres(&server).begin_segment().await.expect("done");
-        postgres(&server).checkpoint(hang_limit()).await.expect("done");
-        kill(sender, Signal::SIGCONT).unwrap();
-        assert_eq!(value(&client, segment).await != before, is_new, "{kept}");
-        let reader = connect(standby.port, "postgres").await.expect("connected");
-        eventually("the standby has everything", || reader.batch_execute("TABLE last")).await;
-    }
 }
 
 #[tokio::test]

@@ -13,10 +13,7 @@ use slog::warn;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    agent::mover::{
-        MoveError, Mover, POLL_INTERVAL, PREPARED_FOR,
-        complete::{COMPLETE_POLL_INTERVAL, COMPLETE_WITHIN, until_complete},
-    },
+    agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
     manager::{
         MoveRequest,
         candidate::{self, NoSuccessor},
@@ -78,11 +75,9 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Repeats the part of [`Self::prepare`] that does not last, just before the pause. If the primary `moves`, also leaves the
-    /// standbys little WAL to receive again.
+    /// Repeats the part of [`Self::prepare`] that does not last, just before the pause.
     pub async fn prepare_finally(
         &self,
-        moves: bool,
         limit: Duration,
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let (begun, ended) = (Instant::now(), Mutex::default());
@@ -92,29 +87,10 @@ impl Mover<Postgres> {
                 let left = limit.saturating_sub(begun.elapsed());
                 return self.catch_up(left, &ended).await.map(|()| Duration::ZERO);
             }
-            let took = self.checkpoints(limit).await?;
-            if moves {
-                self.begin_segment(limit.saturating_sub(begun.elapsed())).await?;
-            }
-            Ok(took)
+            self.checkpoints(limit).await
         };
         let took = ready.await;
         (ended.into_inner(), took)
-    }
-
-    /// Begins a new WAL segment if that helps, and waits a moment until the standbys have replayed everything before it.
-    /// The shutdown would wait for each of them.
-    async fn begin_segment(&self, limit: Duration) -> Result<(), MoveError> {
-        if !self.postgres.begin_segment().await? {
-            return Ok(());
-        }
-        let facts = self.postgres.facts().await?;
-        let poller = Poller::new(limit.min(COMPLETE_WITHIN), COMPLETE_POLL_INTERVAL);
-        for standby in &facts.standbys {
-            // The move itself judges a target that is behind.
-            let _ = until_complete(&*self.postgres, standby, facts.written, poller).await;
-        }
-        Ok(())
     }
 
     /// The pages that this node's Postgres uses most, as far as it lists them within `limit`.

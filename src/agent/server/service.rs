@@ -270,7 +270,7 @@ impl pb::agent_server::Agent for Api {
         let mover = part(&self.parts.mover, "Postgres to prepare")?;
         self.carry_out("prepare", (claim, place), limit + GRACE, |_| async move {
             let (ended, result) = match body.is_final {
-                true => mover.prepare_finally(target.is_some(), limit).await,
+                true => mover.prepare_finally(limit).await,
                 false => mover.prepare(target.as_deref(), body.hastens, limit).await,
             };
             let terminated = all(ended);

@@ -12,18 +12,6 @@ const CHECKPOINT: &str = "
     SELECT CASE WHEN current_setting('server_version_num')::int >= 190000 THEN 'CHECKPOINT (FLUSH_UNLOGGED)'
                 ELSE 'CHECKPOINT' END AS name";
 
-/// A standby that connects to another server, or follows a new timeline, receives the current WAL segment from its
-/// beginning, while clients wait. A new connection needs a further round trip each time that this amount doubles. With an
-/// archive, the shutdown begins a new segment by itself.
-///
-/// A checkpoint in the new segment removes the old one, so a slot or `wal_keep_size` must keep that for each standby.
-const NEW_SEGMENT: &str = "
-    SELECT CASE WHEN pg_is_in_recovery() OR current_setting('archive_mode') <> 'off' THEN false
-                WHEN (pg_walfile_name_offset(pg_current_wal_insert_lsn())).file_offset < 128 * 1024 THEN false
-                WHEN pg_size_bytes(current_setting('wal_keep_size')) < pg_size_bytes(current_setting('wal_segment_size'))
-                 AND EXISTS (SELECT pid FROM pg_stat_replication EXCEPT SELECT active_pid FROM pg_replication_slots) THEN false
-                ELSE pg_switch_wal() IS NOT NULL END";
-
 /// This uses no transaction ID itself.
 const WRITES: &str = "
     SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint AS wal_bytes,
@@ -65,11 +53,6 @@ impl Postgres {
             Ok(done) => done.map(|()| begun.elapsed()),
             Err(_) => Err(PostgresError::TimedOut { what: WHAT, limit }),
         }
-    }
-
-    /// Begins a new WAL segment if that makes the next move shorter. Returns whether it has.
-    pub async fn begin_segment(&self) -> Result<bool, PostgresError> {
-        self.one("begin a new WAL segment", NEW_SEGMENT).await
     }
 
     /// How much this primary has written so far.
