@@ -205,14 +205,15 @@ pub(super) async fn logins_end(
 
 impl Session {
     /// Returns when the pools that are `meant` are not logging in to Postgres, or after half the limit of a command.
-    pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<(), ConsoleError> {
+    /// Says whether they have finished.
+    pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<bool, ConsoleError> {
         let (end, mut quiet) = (Instant::now() + self.limit / 2, Instant::now());
         loop {
             if self.pools().await?.iter().any(|pool| pool.logins > 0 && meant(pool)) {
                 quiet = Instant::now() + GROWS;
             }
             if left(quiet.min(end)).is_none() {
-                return Ok(());
+                return Ok(quiet <= end);
             }
             tokio::time::sleep(LOGIN_STEP).await;
         }

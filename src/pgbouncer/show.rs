@@ -245,8 +245,13 @@ impl Session {
     /// The connections to Postgres that are logging in, are being tested, or have a client.
     pub async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
         let request = |row: &SimpleQueryRow| {
-            row.text("state").filter(|it| ["new", "tested", "active"].contains(it))?;
-            let mark = ["ptr", "request_time"].map(|it| row.text(it).unwrap_or_default());
+            let since = match row.text("state")? {
+                // Until it is connected, `request_time` is the present time.
+                "new" => "connect_time",
+                "tested" | "active" => "request_time",
+                _ => return None,
+            };
+            let mark = ["ptr", since].map(|it| row.text(it).unwrap_or_default());
             Some(Request { server: place(row)?, mark: mark.join(" ") })
         };
         Ok(self.run(SERVERS).await?.iter().filter_map(request).collect())

@@ -150,7 +150,7 @@ pub enum Flow {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Request {
     pub server: SocketAddr,
-    /// Names the connection, and the second in which Postgres has last sent something on it.
+    /// Names the connection, and the second in which its login began or Postgres has last sent something on it.
     pub mark: String,
 }
 

@@ -31,7 +31,7 @@ async fn start() -> (Postgres, Wire, Pgbouncer) {
     (postgres, wire, pgbouncer)
 }
 
-fn pauser(pgbouncer: &Pgbouncer) -> Pauser {
+pub(crate) fn pauser(pgbouncer: &Pgbouncer) -> Pauser {
     let held_file = Some(pgbouncer.dir().join("held"));
     pauser_with(PauserOptions { held_file, ..pauser_options(&[pgbouncer]) })
 }

@@ -162,6 +162,8 @@ struct Inner {
     status: watch::Sender<PauseStatus>,
     served: watch::Sender<rush::Served>,
     ended_logins: rush::EndedLogins,
+    /// The last moment at which a pause or a RELOAD may have ended a login to Postgres.
+    login_ended_at: Mutex<Option<Instant>>,
     log: Logger,
 }
 
@@ -179,6 +181,7 @@ impl Pauser {
             status: watch::Sender::default(),
             served: watch::Sender::default(),
             ended_logins: rush::EndedLogins::default(),
+            login_ended_at: Mutex::default(),
             log,
         });
         tokio::spawn(expiry::run(Arc::clone(&inner)));

@@ -8,34 +8,45 @@ use std::{
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::{agent::pause::Inner, pgbouncer::overrides::Setting};
+use crate::{
+    agent::pause::{Inner, Pauser},
+    pgbouncer::{ConsoleError, Session, overrides::Setting},
+};
 
 /// The longest interval between two tries.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs for as long as the process does.
 pub(super) async fn run(inner: Arc<Inner>) {
-    let (mut status, mut last_rush) = (inner.status.subscribe(), None);
+    let mut status = inner.status.subscribe();
     loop {
         // The wait is first, because a new process has yet to read which databases are held.
         let _ = timeout(AGAIN, status.changed()).await;
         if status.borrow().is_rush {
-            last_rush = Some(Instant::now());
+            *inner.login_ended_at.lock() = Some(Instant::now());
         }
         // Without a replaced setting this asks nobody.
-        inner.restore_settings(last_rush).await;
+        inner.restore_settings().await;
+    }
+}
+
+impl Pauser {
+    /// Call this before a RELOAD in `session` that may end a login. Otherwise its pool would wait for `server_login_retry`.
+    pub async fn before_ending_login(&self, session: &Session) -> Result<(), ConsoleError> {
+        *self.0.login_ended_at.lock() = Some(Instant::now());
+        session.retry_logins_soon().await
     }
 }
 
 impl Inner {
-    /// Restores the settings that are not needed now, after the `last_rush`.
-    pub(super) async fn restore_settings(&self, last_rush: Option<Instant>) {
+    /// Restores the settings that are not needed now.
+    pub(super) async fn restore_settings(&self) {
         let needed = |setting, own: f64| match setting {
             Setting::ServerConnectTimeout => self.status.borrow().is_rush,
             // A pool without a waiting client makes its first login later.
             Setting::ServerLoginRetry => {
                 self.status.borrow().is_rush
-                    || last_rush.is_some_and(|at| at.elapsed().as_secs_f64() < own)
+                    || self.login_ended_at.lock().is_some_and(|at| at.elapsed().as_secs_f64() < own)
             }
             // A hold replaces it during its turn, before it knows which databases it gets.
             Setting::MinPoolSize => {

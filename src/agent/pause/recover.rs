@@ -91,7 +91,8 @@ impl Pauser {
     pub async fn stop(&self) {
         self.give_up_primary();
         self.resume_own().await;
-        self.0.restore_settings(None).await;
+        *self.0.login_ended_at.lock() = None;
+        self.0.restore_settings().await;
     }
 
     async fn resume_own(&self) {

@@ -152,7 +152,7 @@ impl Proxy {
 
     /// Makes the loop use the consoles of the `pauser`, so that a RELOAD keeps what that has set.
     pub fn beside(self, pauser: &Pauser) -> Self {
-        Self { processes: pauser.consoles().iter().cloned().map(Process::new).collect(), ..self }
+        Self { processes: Process::all_of(pauser), ..self }
     }
 
     /// The state after each pass of the loop.

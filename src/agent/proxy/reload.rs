@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 
 use crate::{
-    agent::proxy::render_check::Databases,
+    agent::{pause::Pauser, proxy::render_check::Databases},
     pgbouncer::{
         Console, ConsoleError, Session,
         files::Refusal,
@@ -53,6 +53,8 @@ pub enum Change {
 /// One PgBouncer process and its open console session. A new session each second would fill PgBouncer's log.
 pub struct Process {
     console: Console,
+    /// Restores the settings that a RELOAD needs for a while. Without it, none is replaced.
+    pauser: Option<Pauser>,
     session: Option<Session>,
     opened: Instant,
     /// The file that PgBouncer was started with, if it says so. It can be a link that pgcm replaces with a file, so
@@ -76,6 +78,7 @@ impl Process {
     pub fn new(console: Console) -> Self {
         Self {
             console,
+            pauser: None,
             session: None,
             opened: Instant::now(),
             file: None,
@@ -86,6 +89,12 @@ impl Process {
             last: None,
             former: HashSet::new(),
         }
+    }
+
+    /// The processes of the `pauser`.
+    pub(super) fn all_of(pauser: &Pauser) -> Vec<Self> {
+        let one = |it: &Console| Self { pauser: Some(pauser.clone()), ..Self::new(it.clone()) };
+        pauser.consoles().iter().map(one).collect()
     }
 
     /// Number of RELOADs that this process answered.
@@ -187,8 +196,12 @@ impl Process {
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
             // Clients may be waiting for a new primary, and logins to the old one are of no use.
-            if self.pending < Change::Primary {
-                await_logins(session, &files).await.map_err(|source| self.failed(source))?;
+            if self.pending < Change::Primary
+                && !await_logins(session, &files).await.map_err(|source| self.failed(source))?
+                && let Some(pauser) = &self.pauser
+            {
+                // The RELOAD is needed also if this fails.
+                let _ = pauser.before_ending_login(session).await;
             }
             self.reload(session).await.map_err(|source| self.failed(source))?;
             shown = None;
@@ -272,7 +285,8 @@ impl Process {
 
 /// Gives the databases that the `files` move a moment to finish their logins to Postgres. A RELOAD would end those, and
 /// PgBouncer then refuses queries until its next login. Readers move soon after a failover, when their pool is growing.
-async fn await_logins(session: &Session, files: &FileState<'_>) -> Result<(), ConsoleError> {
+/// Returns whether all have finished.
+async fn await_logins(session: &Session, files: &FileState<'_>) -> Result<bool, ConsoleError> {
     let mut staying: HashSet<&str> = HashSet::new();
     if let FileState::Good(wanted) = files {
         let shown = session.databases().await?;

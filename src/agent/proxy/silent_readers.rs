@@ -90,8 +90,8 @@ impl SilentReaders {
                     warn!(log, "a standby does not answer this machine; readers use the other nodes";
                         "event" => "proxy.reader.lose", "server" => %server);
                 }
-                for server in before.difference(&now).filter(|it| look.readers.contains(&it.ip())) {
-                    info!(log, "a standby answers again; readers use it";
+                for server in before.difference(&now) {
+                    info!(log, "a silent standby answers again, or the primary has taken it out of the readers too";
                         "event" => "proxy.reader.regain", "server" => %server);
                 }
                 if now != before {

@@ -63,15 +63,18 @@ async fn silence(host: &str, port: u16) -> (tokio::net::TcpListener, TcpStream) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_silent_too() {
-    let (postgres, world) = (start_postgres().await, world(POLL).await);
+    let (postgres, mut world) = (start_postgres().await, world(POLL).await);
+    let options = proxy_options(&world.pgbouncer, POLL);
+    let proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
+    // This ends the first proxy, which has no pauser to lower `server_login_retry`.
+    world.switch = spawn(proxy.beside(&crate::rush::pauser(&world.pgbouncer))).switch;
     let port = postgres.port;
     let (primary, (standby, _queued)) = (silence(ONE, port).await, silence(TWO, port).await);
     let hosts = "{{ readers | join(',', attribute='address') or '127.0.0.1' }}";
-    let pools = format!(
-        "{DATABASES}app_ro = host={hosts} port={port} dbname=postgres\n\
-         [pgbouncer]\nserver_connect_timeout = 3600\nserver_login_retry = 0.2\n"
-    );
-    write_template(&world.pgbouncer, &pools);
+    let limits = "server_connect_timeout = 3600\nserver_login_retry = 3600";
+    let rest = settings(world.pgbouncer.dir(), world.pgbouncer.port, limits);
+    let text = format!("{DATABASES}app_ro = host={hosts} port={port} dbname=postgres\n{rest}");
+    write(&world.pgbouncer, "template", &text);
     reads_from(&world, "127.0.0.1").await;
     publish_readers(&world.etcd, &["pg02"], 0).await;
     reads_from(&world, TWO).await;

@@ -33,7 +33,10 @@ pub(super) fn proxy_options(pgbouncer: &Pgbouncer, poll_interval: Duration) -> P
 }
 
 pub(super) fn run(options: ProxyOptions, etcd: &Arc<Store>) -> Running {
-    let proxy = Proxy::new(options, Arc::clone(etcd), SharedGate::default(), discard());
+    spawn(Proxy::new(options, Arc::clone(etcd), SharedGate::default(), discard()))
+}
+
+pub(super) fn spawn(proxy: Proxy) -> Running {
     let (state, follower) = (proxy.state(), proxy.follower());
     let stop = CancellationToken::new();
     let switch = stop.clone().drop_guard();
