@@ -5,7 +5,10 @@ use crate::support;
 use std::time::{Duration, Instant};
 
 use agent::local::Local;
-use nix::sys::signal::Signal;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresOptions};
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
@@ -152,6 +155,49 @@ async fn a_second_connection_stays_open_only_while_a_promotion_is_expected() {
     assert_eq!((before.len(), &sessions().await), (2, &before));
     asked.expect_promotion(Duration::ZERO).await;
     eventually("one is left", async || sessions().await.len() == 1).await;
+}
+
+#[tokio::test]
+async fn a_promotion_that_sleeps_after_a_reload_is_woken() {
+    const SLEEPS: &str = "RecoveryRetrieveRetryInterval";
+    let primary = start_postgres().await;
+    let standby = start_standby(&primary, "pg02").await;
+    let (asked, client) = (postgres(&standby), connect(standby.port, "postgres").await.unwrap());
+    reconfigure(&client, &["wal_retrieve_retry_interval = '1h'"]).await;
+    let data = asked.data_directory().await.unwrap().unwrap();
+    let of = async |name: &str, column: &str| {
+        let sql = format!(
+            "SELECT concat({column}) FROM pg_stat_activity WHERE '{name}' IN (backend_type, application_name)"
+        );
+        value(&client, &sql).await
+    };
+    let signal = async |name, signal| {
+        kill(Pid::from_raw(of(name, "pid").await.parse().unwrap()), signal).unwrap();
+    };
+    let waits_for = async |event: &str| {
+        eventually(event, async || of("startup", "wait_event").await == event).await;
+    };
+    drop(primary);
+    waits_for(SLEEPS).await;
+    // The test sends the postmaster's signals, so that no walreceiver can start between the reload and the promotion.
+    standby.signal(Signal::SIGSTOP);
+    signal("startup", Signal::SIGHUP).await;
+    waits_for("RecoveryWalStream").await;
+    std::fs::write(data.join("promote"), "").unwrap();
+    signal("startup", Signal::SIGUSR2).await;
+    waits_for(SLEEPS).await;
+    standby.signal(Signal::SIGCONT);
+    assert!(asked.in_recovery().await.unwrap());
+    let awake = tokio::spawn(async move { asked.keep_recovery_awake().await });
+    // Waiting for something not to happen: it has seen no reload yet.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    waits_for(SLEEPS).await;
+    signal("pgcm supervise", Signal::SIGHUP).await;
+    eventually("it is promoted", async || {
+        value(&client, "SELECT pg_is_in_recovery()").await == "f"
+    })
+    .await;
+    awake.abort();
 }
 
 #[tokio::test]

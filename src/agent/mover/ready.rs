@@ -1,6 +1,6 @@
 //! Prepares this node's Postgres for a move, before clients are held.
 
-use std::time::Duration;
+use std::{convert::Infallible, future::pending, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
     manager::{
-        MoveRequest,
+        MoveRequest, Promotions,
         candidate::{self, NoSuccessor},
     },
 };
@@ -91,6 +91,14 @@ impl Mover<Postgres> {
         };
         let took = ready.await;
         (ended.into_inner(), took)
+    }
+
+    /// Keeps the promotion of this node from sleeping, unless the resource agent does that. It never ends.
+    pub async fn hasten_promotion(&self) -> Infallible {
+        if let Promotions::Watched(_) = self.manager.promotions() {
+            self.postgres.keep_recovery_awake().await;
+        }
+        pending().await
     }
 
     /// The pages that this node's Postgres uses most, as far as it lists them within `limit`.

@@ -306,7 +306,13 @@ impl pb::agent_server::Agent for Api {
         let (body, _, _place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let promotion = part(&self.parts.promotion, "Postgres that could be promoted")?;
-        let published = async { promotion.after(body.timeline).await.ok_or_else(answer::crashed) };
+        let hasten = OptionFuture::from(self.parts.mover.as_ref().map(|it| it.hasten_promotion()));
+        let published = async {
+            tokio::select! {
+                primary = promotion.after(body.timeline) => primary.ok_or_else(answer::crashed),
+                Some(never) = hasten => match never {},
+            }
+        };
         Ok(Response::new(moved(answer::within(limit, published).await?)))
     }
 

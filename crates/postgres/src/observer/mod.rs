@@ -18,6 +18,7 @@ pub mod omissions;
 pub mod own_log;
 pub mod pending;
 mod pool;
+pub mod promotion;
 pub mod readiness;
 mod replication_login;
 mod row;
@@ -36,7 +37,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
@@ -214,14 +215,6 @@ impl Postgres {
     pub fn for_checks(&self) -> Self {
         let (options, pool) = (self.options.clone(), self.pool.clone());
         Self { options, pool, priority: Priority::Ordinary, catalogs: self.catalogs.clone() }
-    }
-
-    /// Keeps two connections open for `duration`, and lets both load what the questions after a promotion need. A new
-    /// connection would take tens of milliseconds while clients wait.
-    pub async fn expect_promotion(&self, duration: Duration) {
-        self.pool.keep_spare(Instant::now() + duration);
-        // After an error, a later query opens its own connection.
-        let _ = tokio::join!(self.commits(), self.commits());
     }
 
     /// Whether the server runs on this machine.

@@ -8,6 +8,7 @@ use pgcm_postgres::{
     conninfo,
     local::{Connection, SqlError, parsed},
     lsn::Lsn,
+    observer::promotion::WAKE_RECOVERY,
     session::{self, Login, Server},
 };
 use pgcm_system::user::Identity;
@@ -174,14 +175,9 @@ impl Local {
         self.session.ask("select pg_promote(wait => false)").await.map(|_| ())
     }
 
-    /// Ends the wait before the next attempt to receive WAL, if recovery is in it. The settings are reloaded for this.
-    ///
-    /// If a request to leave recovery comes while the server starts a walreceiver, it first waits for
-    /// `wal_retrieve_retry_interval`, which is 5 s by default (seen with 17.12).
+    /// Keeps a promotion from sleeping: see [`WAKE_RECOVERY`].
     pub(crate) async fn wake_recovery(&self) -> Result<(), SqlError> {
-        let waits = "backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'";
-        let wake = format!("select pg_reload_conf() from pg_stat_activity where {waits}");
-        self.session.ask(&wake).await.map(|_| ())
+        self.session.ask(WAKE_RECOVERY).await.map(|_| ())
     }
 
     /// Ends the process that synchronises logical slots, if there is one.
