@@ -1,5 +1,6 @@
 # The rows of `docker/production`. Each function row_NAME prepares the cluster, and changes the load if it needs another:
-# CLIENTS commit every PACE_MS, spread over DATABASES, next to a pgbench with the options PGBENCH.
+# CLIENTS commit every PACE_MS, spread over DATABASES, next to a pgbench with the options PGBENCH. The function
+# $before_run runs before each failover.
 # shellcheck shell=bash disable=SC2034,SC2016
 
 rows=(playground lan rtt_2 rtt_20 tenants cache busy)
@@ -85,7 +86,20 @@ row_cache() {
 \set aid random_exponential(1, 3500000, 11.5)
 SELECT abalance FROM pgbench_accounts WHERE aid = :aid
 SQL
-  PGBENCH='--file /root/skewed.sql --client 4 --rate 4000'
+  PGBENCH='--file /root/skewed.sql --client 4 --rate 2000' PACE_MS=100 before_run=warm_only_primary
+}
+
+# As after hours of that load: the primary has the most used rows in its buffers, and the standbys have none of them.
+warm_only_primary() {
+  on_each evict_accounts "${pg_nodes[@]}"
+  on_primary app <<< 'SET enable_seqscan = off; SELECT sum(abalance) FROM pgbench_accounts WHERE aid < 1300000'
+}
+
+evict_accounts() {
+  as_postgres "$1" psql -Xq -v ON_ERROR_STOP=1 app > /dev/null <<'SQL'
+SELECT count(pg_buffercache_evict(bufferid)) FROM pg_buffercache
+ WHERE relfilenode IN (SELECT relfilenode FROM pg_class WHERE relname LIKE 'pgbench_accounts%')
+SQL
 }
 
 row_busy() {
