@@ -201,6 +201,19 @@ async fn an_agent_that_is_not_as_it_must_be_is_named_with_the_remedy() {
 }
 
 #[tokio::test]
+async fn an_agent_whose_checks_are_slow_is_asked_once_more() {
+    let (_process, etcd, cluster) = start().await;
+    cluster.fault("pg01/supervise check", Fault::Waits);
+    let answers = async {
+        cluster.is_called("pg01/supervise check", 2).await;
+        cluster.heal();
+    };
+    let usual = OperationOptions { health_check_timeout: Duration::from_secs(5), ..options("one") };
+    let (report, ()) = tokio::join!(run(&etcd, usual), answers);
+    assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
+}
+
+#[tokio::test]
 async fn an_address_at_which_another_agent_answers_refuses() {
     let (_process, etcd, cluster) = start().await;
     let own = redirect(&etcd, "pg01/proxy", "pg01/supervise").await;

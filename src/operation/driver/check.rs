@@ -85,6 +85,23 @@ impl Run {
         Ok(observed)
     }
 
+    /// Like [`Self::observe`], but asks once more with twice the time if an agent is slow: it has reported its health, but
+    /// has not finished its checks.
+    ///
+    /// # Errors
+    /// If the store does not answer the first time.
+    pub async fn observe_patiently(&self) -> Result<Observed, StepError> {
+        let begun = Instant::now();
+        let observed = self.observe(None).await?;
+        let is_open = |it: &ReportedFinding| it.refuses() && it.finding.check == Check::AgentChecks;
+        let is_slow = begun.elapsed() >= self.options.health_check_timeout
+            && observed.findings.iter().any(is_open);
+        if !is_slow || std::mem::replace(&mut self.facts.lock().is_slow, true) {
+            return Ok(observed);
+        }
+        Ok(self.observe_once(None).await.unwrap_or(observed))
+    }
+
     /// The agents that have answered the last checks. `None` if those have found no primary or no target.
     pub fn agents(&self) -> Option<Vec<Arc<Agent>>> {
         Some(self.observed.lock().checked()?.agents)

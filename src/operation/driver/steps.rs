@@ -26,10 +26,11 @@ pub const SLACK: Duration = Duration::from_secs(3);
 /// resources of the store that the clients need.
 pub const NOTE_DELAY: Duration = Duration::from_millis(50);
 
-/// Time limit of the step `checks`. It asks all agents twice if an agent or the target is missing at first. It waits
-/// for the target's own PgBouncer, and if another standby has just become synchronous.
+/// Time limit of the step `checks`. It asks all agents twice if an agent or the target is missing at first, and once
+/// more with twice the time if one is slow. It waits for the target's own PgBouncer, and if another standby has just
+/// become synchronous.
 fn checks_limit(run: &Run) -> Duration {
-    2 * (run.options.health_check_timeout + SLACK) + LOGIN_RETRY + ROLES_SETTLE
+    4 * run.options.health_check_timeout + 2 * SLACK + LOGIN_RETRY + ROLES_SETTLE
 }
 
 /// Runs [`Table::check`], which includes the operator's veto. It is the only step of a dry run.
@@ -187,6 +188,6 @@ mod tests {
         let options = OperationOptions::new(&config, "ops");
         let run =
             Run::new(Context::new(options, store, certificates, discard()), Operation::FAILOVER);
-        assert!(checks_limit(&run) > 2 * run.options.health_check_timeout + MOMENT + LOGIN_RETRY);
+        assert!(checks_limit(&run) > 4 * run.options.health_check_timeout + MOMENT + LOGIN_RETRY);
     }
 }
