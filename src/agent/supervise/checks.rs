@@ -17,7 +17,7 @@ use pgcm_system::{
     error::chain,
     span::millis,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 
 use crate::{
     agent::{checks::Checks, supervise::publish::Latest},
@@ -36,7 +36,6 @@ use crate::{
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 
 /// Checks the cluster manager, etcd and Postgres of this node.
-#[derive(Clone)]
 pub struct SuperviseChecks {
     /// The cluster manager's name of this machine.
     pub node: String,
@@ -51,13 +50,6 @@ pub struct SuperviseChecks {
 }
 
 impl SuperviseChecks {
-    /// These checks, for a caller that has asked just now. Many databases must not make the answer late, because the caller
-    /// would then refuse the move.
-    fn in_time(&self, terms: &MoveParameters) -> Self {
-        let end = terms.answer_within.and_then(|it| Instant::now().checked_add(it / 4 * 3));
-        Self { postgres: Arc::new(self.postgres.surveying_until(end)), ..self.clone() }
-    }
-
     /// What is found about the Postgres of this node, by its role.
     async fn of_server(
         &self,
@@ -296,7 +288,6 @@ impl Checks for SuperviseChecks {
     ///
     /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        let in_time = self.in_time(terms);
         let published = self.store.view().await;
         let target = target(terms, published.as_ref());
         let ((seen, mut findings), facts) =
@@ -319,7 +310,7 @@ impl Checks for SuperviseChecks {
         let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
         let (veto, found, refused) = tokio::join!(
             veto,
-            in_time.of_server(&seen, facts.as_ref(), terms, is_target),
+            self.of_server(&seen, facts.as_ref(), terms, is_target),
             replication_login::findings(&self.node, &self.postgres, &seen, target)
         );
         findings.extend(found.into_iter().chain(veto));
@@ -333,7 +324,6 @@ impl Checks for SuperviseChecks {
 
     /// The facts to compare with other agents. Only the primary and the target report gaps: the others do not matter.
     async fn inventory(&self, terms: &MoveParameters) -> Inventory {
-        let in_time = self.in_time(terms);
         let connections = pgbouncer::connections(&self.consoles).await;
         let mut all = Inventory { connections, ..Inventory::default() };
         let is_target = terms.target.as_ref() == Some(&self.node);
@@ -358,7 +348,7 @@ impl Checks for SuperviseChecks {
             let files = self.postgres.installed_files().await;
             all.extension_files = files.map_err(|it| gap("extensions", it)).unwrap_or_default();
         }
-        let collations = in_time.postgres.collations().await;
+        let collations = self.postgres.collations().await;
         let collations = collations.map_err(|it| gap("collations", it)).unwrap_or_default();
         all.collations.clone_from(&collations.found);
         let salts = self.postgres.salts().await;

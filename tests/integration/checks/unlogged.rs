@@ -102,8 +102,6 @@ async fn one_session_answers_for_all_databases_that_are_alike_and_a_new_or_chang
         "{files:?}"
     );
     assert_eq!(asked.collations().await.expect("an answer").unasked, 0);
-    let late = asked.surveying_until(Some(tokio::time::Instant::now()));
-    assert_eq!(late.missing_files().await.expect("an answer").unasked, 53, "no time is left");
     let unlearnt = Postgres::new(server.options()).unlogged_tables().await.expect("an answer");
     assert_eq!(unlearnt.unasked, 49);
 }

@@ -78,11 +78,6 @@ impl Postgres {
         self.all("list its databases", DATABASES, &[]).await
     }
 
-    /// How much of the `wanted` time a survey of many databases may still take.
-    pub(super) fn survey_time(&self, wanted: Duration) -> Duration {
-        self.surveys_end.map_or(wanted, |end| wanted.min(end - Instant::now()))
-    }
-
     /// Asks one database of each kind and all unknown ones, for at most as long as a query may take. Then it asks the others.
     pub(super) async fn ask_databases(
         &self,
@@ -90,10 +85,7 @@ impl Postgres {
     ) -> Result<Survey, PostgresError> {
         let (mut databases, begun) = (self.known_databases().await?, Instant::now());
         // A node has several questions, and only so much time for all its checks.
-        let limit = match databases.len() > FEW {
-            true => self.survey_time(self.options.query_timeout / 2),
-            false => self.options.query_timeout,
-        };
+        let limit = self.options.query_timeout / if databases.len() > FEW { 2 } else { 1 };
         // A known one answers for many, so the unknown ones must not use up its time.
         databases.sort_by_key(|(_, uses)| uses.is_none());
 

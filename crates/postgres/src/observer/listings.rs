@@ -128,7 +128,7 @@ impl Postgres {
             let listed: Vec<Names> = listed.await.ok().and_then(Result::ok).unwrap_or_default();
             self.catalogs.listings().note(&asked, &listed);
             all.extend(oids.into_iter().zip(listed));
-            if self.survey_time(limit.saturating_sub(begun.elapsed())).is_zero() {
+            if begun.elapsed() >= limit {
                 break;
             }
         }

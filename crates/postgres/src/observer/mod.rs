@@ -41,11 +41,7 @@ use std::{
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::{
-    sync::watch,
-    task::spawn_blocking,
-    time::{Instant, timeout},
-};
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 use tokio_postgres::{
     Client, Row,
     types::{ToSql, Type},
@@ -147,14 +143,11 @@ pub struct Delays {
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The Postgres of this node.
-#[derive(Clone)]
 pub struct Postgres {
     options: PostgresOptions,
     pool: Arc<Pool>,
     priority: Priority,
     catalogs: Arc<catalogs::Catalogs>,
-    /// See [`Self::surveying_until`].
-    surveys_end: Option<Instant>,
 }
 
 /// `CASE` avoids functions that fail in recovery. This is asked all the time, so it must not use a transaction ID.
@@ -213,7 +206,6 @@ impl Postgres {
             pool: Arc::new(Pool::new()),
             priority: Priority::Urgent,
             catalogs: Arc::default(),
-            surveys_end: None,
         }
     }
 
@@ -221,13 +213,8 @@ impl Postgres {
     /// for a turn has the same time limit as the query.
     #[must_use]
     pub fn for_checks(&self) -> Self {
-        Self { priority: Priority::Ordinary, ..self.clone() }
-    }
-
-    /// The same server, whose surveys of many databases report the rest as unasked at this `end`.
-    #[must_use]
-    pub fn surveying_until(&self, end: Option<Instant>) -> Self {
-        Self { surveys_end: end, ..self.clone() }
+        let (options, pool) = (self.options.clone(), self.pool.clone());
+        Self { options, pool, priority: Priority::Ordinary, catalogs: self.catalogs.clone() }
     }
 
     /// Whether the server runs on this machine.
