@@ -245,14 +245,14 @@ impl Session {
     /// The connections to Postgres that are logging in, are being tested, or have a client.
     pub async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
         let request = |row: &SimpleQueryRow| {
-            let since = match row.text("state")? {
+            let (is_login, since) = match row.text("state")? {
                 // Until it is connected, `request_time` is the present time.
-                "new" => "connect_time",
-                "tested" | "active" => "request_time",
+                "new" => (true, "connect_time"),
+                "tested" | "active" => (false, "request_time"),
                 _ => return None,
             };
             let mark = ["ptr", since].map(|it| row.text(it).unwrap_or_default());
-            Some(Request { server: place(row)?, mark: mark.join(" ") })
+            Some(Request { server: place(row)?, mark: mark.join(" "), is_login })
         };
         Ok(self.run(SERVERS).await?.iter().filter_map(request).collect())
     }

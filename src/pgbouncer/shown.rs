@@ -152,6 +152,7 @@ pub struct Request {
     pub server: SocketAddr,
     /// Names the connection, and the second in which its login began or Postgres has last sent something on it.
     pub mark: String,
+    pub is_login: bool,
 }
 
 /// An open transaction that prevents a PAUSE from completing.

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::{
-    agent::pause::{Inner, Pauser},
+    agent::pause::{Inner, Pauser, rush::is_held},
     pgbouncer::{ConsoleError, Session, overrides::Setting},
 };
 
@@ -34,6 +34,10 @@ impl Pauser {
     /// Call this before a RELOAD in `session` that may end a login. Otherwise its pool would wait for `server_login_retry`.
     pub async fn before_ending_login(&self, session: &Session) -> Result<(), ConsoleError> {
         *self.0.login_ended_at.lock() = Some(Instant::now());
+        // Held clients wait for this RELOAD, and the rush after their hold lowers the setting anyway.
+        if is_held(&self.0.status.borrow()) {
+            return Ok(());
+        }
         session.retry_logins_soon().await
     }
 }

@@ -86,7 +86,7 @@ impl Pauser {
     }
 }
 
-fn is_held(status: &PauseStatus) -> bool {
+pub(super) fn is_held(status: &PauseStatus) -> bool {
     status.paused || status.in_outage || status.draining.is_some()
 }
 

@@ -247,8 +247,8 @@ impl Proxy {
             self.note_files(&errors);
             self.publish();
         }
-        if self.now.proven && self.renderer.uses(READERS) {
-            self.silent_readers.look(&self.processes).await;
+        if self.renderer.uses(READERS) {
+            self.silent_readers.look(&self.processes, self.moved_at).await;
         }
     }
 

@@ -57,6 +57,8 @@ pub struct Process {
     pauser: Option<Pauser>,
     session: Option<Session>,
     opened: Instant,
+    /// Whether the console has failed at the last check.
+    is_down: bool,
     /// The file that PgBouncer was started with, if it says so. It can be a link that pgcm replaces with a file, so
     /// it is resolved only when it is read.
     file: Option<PathBuf>,
@@ -81,6 +83,7 @@ impl Process {
             pauser: None,
             session: None,
             opened: Instant::now(),
+            is_down: false,
             file: None,
             pending: Change::Nothing,
             reloaded: false,
@@ -111,6 +114,7 @@ impl Process {
     pub(super) async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
         match &self.session {
             Some(session) => session.requests().await,
+            None if self.is_down => Ok(Vec::new()),
             None => self.console.connect().await?.requests().await,
         }
     }
@@ -132,6 +136,7 @@ impl Process {
             result = self.check(expected).await;
             self.disconnect_after(&result);
         }
+        self.is_down = self.session.is_none();
         self.close_if_old();
         result
     }
@@ -195,14 +200,7 @@ impl Process {
             shown = Some(databases);
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
-            // Clients may be waiting for a new primary, and logins to the old one are of no use.
-            if self.pending < Change::Primary
-                && !await_logins(session, &files).await.map_err(|source| self.failed(source))?
-                && let Some(pauser) = &self.pauser
-            {
-                // The RELOAD is needed also if this fails.
-                let _ = pauser.before_ending_login(session).await;
-            }
+            self.spare_logins(session, &files).await.map_err(|source| self.failed(source))?;
             self.reload(session).await.map_err(|source| self.failed(source))?;
             shown = None;
         }
@@ -217,6 +215,21 @@ impl Process {
             self.remember(tested);
         }
         Ok(self.old_database(&files, &shown))
+    }
+
+    /// Before a RELOAD: lets open logins finish, or else lets their pools try the next one soon.
+    async fn spare_logins(
+        &self,
+        session: &Session,
+        files: &FileState<'_>,
+    ) -> Result<(), ConsoleError> {
+        // Clients may be waiting for a new primary, and logins to the old one are of no use.
+        let may_end_one = self.pending == Change::Primary || !await_logins(session, files).await?;
+        if let Some(pauser) = self.pauser.as_ref().filter(|_| may_end_one) {
+            // The RELOAD is needed also if this fails.
+            let _ = pauser.before_ending_login(session).await;
+        }
+        Ok(())
     }
 
     /// Whether PgBouncer needs a RELOAD, and may get one with these `files`.

@@ -1,4 +1,4 @@
-//! Takes a standby out of `readers` while its machine does not answer this one.
+//! Takes a standby out of `readers` while its machine or its Postgres does not answer this machine.
 //!
 //! A pool makes one login at a time, so a login to a dead standby also keeps it from the healthy ones. The primary notices the
 //! loss only after many seconds, and never if the standby is cut off from this machine alone.
@@ -22,6 +22,10 @@ use crate::{
 
 /// The least time between two looks at PgBouncer's connections. It shows their times in whole seconds.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A Postgres may be hanging if none of its logins has ended in so many looks. A busy one ends some.
+const STALLED_LOOKS: u32 = 3;
+/// For this long after a move, slow logins are expected: all pools open, and those of readers open again at the standbys.
+const RUSH: Duration = Duration::from_secs(30);
 
 /// What the render loop has seen.
 #[derive(Debug, Clone, Default)]
@@ -31,6 +35,7 @@ struct Look {
     readers: BTreeSet<IpAddr>,
     /// The open requests to those.
     requests: Vec<Request>,
+    is_rush: bool,
 }
 
 /// The render loop's side of the watch. The probes run in a task, so they never delay a new primary.
@@ -59,12 +64,13 @@ impl SilentReaders {
         *self.silent.borrow() != self.applied
     }
 
-    /// Asks the `processes` what they wait for, if that is due.
-    pub(super) async fn look(&mut self, processes: &[Process]) {
+    /// Asks the `processes` what they wait for, if that is due. The files last got another primary at `moved_at`.
+    pub(super) async fn look(&mut self, processes: &[Process], moved_at: Option<Instant>) {
         if self.looked_at.is_some_and(|at| at.elapsed() < INTERVAL) {
             return;
         }
-        let mut look = self.next.clone();
+        let is_rush = moved_at.is_some_and(|at| at.elapsed() < RUSH);
+        let mut look = Look { is_rush, ..self.next.clone() };
         if !look.readers.is_empty() {
             let all = join_all(processes.iter().map(Process::requests)).await;
             look.requests.extend(all.into_iter().flatten().flatten());
@@ -85,7 +91,8 @@ impl SilentReaders {
             let mut ages = Ages::default();
             while looks.changed().await.is_ok() {
                 let (look, before) = (looks.borrow_and_update().clone(), silent.borrow().clone());
-                let now = look.silent_among(&ages.suspects(&look.requests), &before).await;
+                ages.see(&look.requests);
+                let now = look.silent_among(&ages, &before).await;
                 for server in now.difference(&before) {
                     warn!(log, "a standby does not answer this machine; readers use the other nodes";
                         "event" => "proxy.reader.lose", "server" => %server);
@@ -105,40 +112,65 @@ impl SilentReaders {
 }
 
 impl Look {
-    /// Probes the `suspects` and the servers that were silent `before`. Returns those that readers must not use.
+    /// Probes the servers with old requests, and those that were silent `before`. Returns those that readers must not use.
     async fn silent_among(
         &self,
-        suspects: &BTreeSet<SocketAddr>,
+        ages: &Ages,
         before: &BTreeSet<SocketAddr>,
     ) -> BTreeSet<SocketAddr> {
+        let stalled = BTreeSet::from_iter(ages.stalled().filter(|_| !self.is_rush));
+        let suspects = BTreeSet::from_iter(ages.suspects().chain(stalled.iter().copied()));
         let servers = suspects.union(before).filter(|it| self.readers.contains(&it.ip()));
         let probes = servers.map(async |&server| {
             if before.contains(&server) {
                 return (!probe::is_there(server).await).then_some(server);
             }
             let primary = SocketAddr::new(self.primary?, server.port());
+            let is_silent = async || match stalled.contains(&server) {
+                true => !probe::is_there(server).await,
+                false => probe::is_silent(server).await,
+            };
             // If the primary is silent too, this machine's own network may have a gap. That can end at any moment, so
             // the standby is asked once more.
-            let is_lost = probe::is_silent(server).await
-                && !probe::is_silent(primary).await
-                && probe::is_silent(server).await;
+            let is_lost =
+                is_silent().await && !probe::is_silent(primary).await && is_silent().await;
             is_lost.then_some(server)
         });
         join_all(probes).await.into_iter().flatten().collect()
     }
 }
 
-/// For each open request, how many earlier looks have shown it.
+/// How long PgBouncer has waited, in looks.
 #[derive(Default)]
-struct Ages(HashMap<Request, u32>);
+struct Ages {
+    requests: HashMap<Request, u32>,
+    /// For each server with an open login, the looks since one of its logins has last ended.
+    logins: HashMap<SocketAddr, u32>,
+}
 
 impl Ages {
-    /// Takes in the `requests` of the next look, and returns the servers to probe. Each probe costs Postgres a process, so a
-    /// long query causes them less and less often.
-    fn suspects(&mut self, requests: &[Request]) -> BTreeSet<SocketAddr> {
-        let age = |it: &Request| (it.clone(), self.0.get(it).map_or(0, |age| age + 1));
-        self.0 = requests.iter().map(age).collect();
-        self.0.iter().filter(|(_, age)| age.is_power_of_two()).map(|(it, _)| it.server).collect()
+    /// Takes in the `requests` of the next look.
+    fn see(&mut self, requests: &[Request]) {
+        let older = |age: Option<&u32>| age.map_or(0, |age| age + 1);
+        let now = requests.iter().map(|it| (it.clone(), older(self.requests.get(it)))).collect();
+        for before in std::mem::replace(&mut self.requests, now).into_keys() {
+            if before.is_login && !self.requests.contains_key(&before) {
+                self.logins.remove(&before.server);
+            }
+        }
+        let servers = requests.iter().filter(|it| it.is_login).map(|it| it.server);
+        self.logins = servers.map(|it| (it, older(self.logins.get(&it)))).collect();
+    }
+
+    /// The servers whose machine is to be probed. Each probe costs Postgres a process, so a long query causes them less and
+    /// less often.
+    fn suspects(&self) -> impl Iterator<Item = SocketAddr> {
+        self.requests.iter().filter(|(_, age)| age.is_power_of_two()).map(|(it, _)| it.server)
+    }
+
+    /// The servers whose Postgres may be hanging.
+    fn stalled(&self) -> impl Iterator<Item = SocketAddr> {
+        self.logins.iter().filter(|(_, age)| **age >= STALLED_LOOKS).map(|(it, _)| *it)
     }
 }
 
@@ -146,16 +178,24 @@ impl Ages {
 mod tests {
     use super::*;
 
+    /// Those of ten looks after which something `is_so`. Each look shows two requests with these `marks`.
+    fn looks(is_login: bool, marks: fn(u32) -> [u32; 2], is_so: fn(&Ages) -> bool) -> Vec<u32> {
+        let (server, mut ages) = (([10, 0, 0, 2], 5432).into(), Ages::default());
+        Vec::from_iter((0..10).filter(|&look| {
+            ages.see(&marks(look).map(|it| Request { server, mark: it.to_string(), is_login }));
+            is_so(&ages)
+        }))
+    }
+
     #[test]
     fn short_queries_cause_no_probe_and_a_long_one_few() {
-        let probed_at = |mark: fn(u32) -> u32| {
-            let mut ages = Ages::default();
-            Vec::from_iter((0..20).filter(|&look| {
-                let (server, mark) = (([10, 0, 0, 2], 5432).into(), mark(look).to_string());
-                !ages.suspects(&[Request { server, mark }]).is_empty()
-            }))
-        };
-        assert_eq!(probed_at(|look| look), [0_u32; 0]);
-        assert_eq!(probed_at(|_| 0), [1, 2, 4, 8, 16]);
+        let is_probed = |ages: &Ages| ages.suspects().chain(ages.stalled()).count() > 0;
+        assert_eq!(looks(false, |look| [look; 2], is_probed), [0_u32; 0]);
+        assert_eq!(looks(false, |look| [99, look], is_probed), [1, 2, 4, 8]);
+    }
+
+    #[test]
+    fn a_slow_login_is_no_sign_of_a_hang_while_others_end() {
+        assert_eq!(looks(true, |look| [99, look.min(5)], |it| it.stalled().count() > 0), [8, 9]);
     }
 }

@@ -2,7 +2,7 @@
 
 use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
 use crate::support::stage::standby;
@@ -55,26 +55,55 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
 }
 
 /// A machine that answers nobody: the kernel ignores new connections while the queue of a listener is full.
-async fn silence(host: &str, port: u16) -> (tokio::net::TcpListener, TcpStream) {
+async fn silence(host: &str, port: u16) -> (TcpListener, TcpStream) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{host}:{port}").parse().unwrap()).unwrap();
     (socket.listen(0).unwrap(), TcpStream::connect((host, port)).await.unwrap())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_silent_too() {
-    let (postgres, mut world) = (start_postgres().await, world(POLL).await);
+/// A proxy whose database `app_ro` leads to the `hosts`, and whose PgBouncer neither ends nor repeats a login by itself.
+async fn patient_world(hosts: &str, port: u16) -> World {
+    let mut world = world(POLL).await;
     let options = proxy_options(&world.pgbouncer, POLL);
     let proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
     // This ends the first proxy, which has no pauser to lower `server_login_retry`.
     world.switch = spawn(proxy.beside(&crate::rush::pauser(&world.pgbouncer))).switch;
-    let port = postgres.port;
-    let (primary, (standby, _queued)) = (silence(ONE, port).await, silence(TWO, port).await);
-    let hosts = "{{ readers | join(',', attribute='address') or '127.0.0.1' }}";
     let limits = "server_connect_timeout = 3600\nserver_login_retry = 3600";
     let rest = settings(world.pgbouncer.dir(), world.pgbouncer.port, limits);
     let text = format!("{DATABASES}app_ro = host={hosts} port={port} dbname=postgres\n{rest}");
     write(&world.pgbouncer, "template", &text);
+    world
+}
+
+const READERS: &str = "{{ readers | join(',', attribute='address') or '127.0.0.1' }}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_to_a_hanging_standby_is_made_elsewhere() {
+    let postgres = start_postgres().await;
+    let world = patient_world(READERS, postgres.port).await;
+    let _hangs = TcpListener::bind((TWO, postgres.port)).await.unwrap();
+    publish_readers(&world.etcd, &["pg02"], 0).await;
+    reads_from(&world, TWO).await;
+    ends("the reader is served", connect(world.pgbouncer.port, "app_ro")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_to_a_hanging_primary_is_made_at_the_next_one_although_nobody_was_held() {
+    let postgres = start_postgres().await;
+    let world = patient_world("{{ host }}", postgres.port).await;
+    let hangs = TcpListener::bind((ONE, postgres.port)).await.unwrap();
+    reads_from(&world, ONE).await;
+    let client = tokio::spawn(connect(world.pgbouncer.port, "app_ro"));
+    let _login = ends("PgBouncer logs in", hangs.accept()).await.unwrap();
+    put(&world.etcd, "/master", "127.0.0.1").await;
+    ends("the client is served", client).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_silent_too() {
+    let postgres = start_postgres().await;
+    let (port, world) = (postgres.port, patient_world(READERS, postgres.port).await);
+    let (primary, (standby, _queued)) = (silence(ONE, port).await, silence(TWO, port).await);
     reads_from(&world, "127.0.0.1").await;
     publish_readers(&world.etcd, &["pg02"], 0).await;
     reads_from(&world, TWO).await;
