@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
-use pgcm_testing::equal;
+use pgcm_testing::{commits::longest_gap, equal};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commits::longest_gap,
     docker::{
         cluster::{Cluster, NODES},
         load::{Load, Seen},

@@ -5,7 +5,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a bench may end at the first surprise")]
 
-mod commits;
 mod compare;
 #[path = "../support/docker/mod.rs"]
 mod docker;

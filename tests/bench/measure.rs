@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use pgcm_testing::commits::{REACH_MS, bars, longest_gap};
 use serde_json::Value;
 
 use crate::{
-    commits::{REACH_MS, bars, longest_gap},
     docker::{
         cluster::Cluster,
         load::{Load, Seen},

@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::{
-    commits::{BAR_MS, REACH_MS},
-    results::Run,
-};
+use pgcm_testing::commits::{BAR_MS, REACH_MS};
+
+use crate::results::Run;
 
 pub(crate) const WIDTH: f64 = 860.0;
 const HEIGHT: f64 = 300.0;

@@ -3,6 +3,7 @@
 //! A test asserts order and outcome. It waits with [`eventually`] or [`ends`], which have the only
 //! limit, [`hang_limit`]. How long something should take is a [`goal`], which `make bench` judges.
 
+pub mod commits;
 mod goal;
 pub mod ledger;
 mod port;

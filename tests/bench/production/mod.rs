@@ -14,12 +14,12 @@ use std::{
 };
 
 use pgcm_system::clock;
+use pgcm_testing::commits::recovery_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::{
-    commits::recovery_ms,
     docker::{cluster::Cluster, load::Load},
     measure::millis,
 };

@@ -3,27 +3,27 @@
 use std::ops::Range;
 
 /// Width of a bar of the picture.
-pub(crate) const BAR_MS: u32 = 20;
+pub const BAR_MS: u32 = 20;
 /// How far the picture reaches on each side of its zero.
-pub(crate) const REACH_MS: u32 = 2_000;
+pub const REACH_MS: u32 = 2_000;
 
 /// The longest time in which no commit got through.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Gap {
+pub struct Gap {
     /// When the last commit before it was acknowledged.
-    pub(crate) from_ms: f64,
-    pub(crate) length_ms: f64,
+    pub from_ms: f64,
+    pub length_ms: f64,
 }
 
 /// The longest gap between two commits; `sorted` is in the order of time.
-pub(crate) fn longest_gap(sorted: &[f64]) -> Option<Gap> {
+pub fn longest_gap(sorted: &[f64]) -> Option<Gap> {
     let gaps = sorted.windows(2).map(|pair| Gap { from_ms: pair[0], length_ms: pair[1] - pair[0] });
     gaps.max_by(|one, other| one.length_ms.total_cmp(&other.length_ms))
 }
 
 /// How long after `from_ms` a second begins with at least 90 % of the commits that a second of `usual` has. That second
 /// begins with a commit. `None` if there is none.
-pub(crate) fn recovery_ms(sorted: &[f64], usual: Range<f64>, from_ms: f64) -> Option<f64> {
+pub fn recovery_ms(sorted: &[f64], usual: Range<f64>, from_ms: f64) -> Option<f64> {
     let count = |span: Range<f64>| {
         sorted.partition_point(|it| *it < span.end) - sorted.partition_point(|it| *it < span.start)
     };
@@ -38,7 +38,7 @@ pub(crate) fn recovery_ms(sorted: &[f64], usual: Range<f64>, from_ms: f64) -> Op
 ///
 /// A commit exactly at zero counts for the time before it.
 #[expect(clippy::cast_possible_truncation, reason = "the bar is within the reach")]
-pub(crate) fn bars(commits: &[f64], zero_ms: f64) -> Vec<u32> {
+pub fn bars(commits: &[f64], zero_ms: f64) -> Vec<u32> {
     let half = i64::from(REACH_MS / BAR_MS);
     let mut bars = vec![0; usize::try_from(2 * half).expect("a small number")];
     for commit in commits {
