@@ -22,8 +22,8 @@ use crate::{
 
 /// The least time between two looks at PgBouncer's connections. It shows their times in whole seconds.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A Postgres may be hanging if none of its logins has ended in so many looks. A busy one ends some.
-const STALLED_LOOKS: u32 = 3;
+/// A Postgres may be hanging if none of its logins has ended in so many looks.
+const STALLED_LOOKS: u32 = 2;
 /// For this long after a move, slow logins are expected: all pools open, and those of readers open again at the standbys.
 const RUSH: Duration = Duration::from_secs(30);
 
@@ -126,14 +126,16 @@ impl Look {
                 return (!probe::is_there(server).await).then_some(server);
             }
             let primary = SocketAddr::new(self.primary?, server.port());
-            let is_silent = async || match stalled.contains(&server) {
-                true => !probe::is_there(server).await,
-                false => probe::is_silent(server).await,
+            let is_lost = if probe::is_silent(server).await {
+                // If the primary is silent too, this machine's own network may have a gap. That can end at any moment,
+                // so the standby is asked once more.
+                !probe::is_silent(primary).await && probe::is_silent(server).await
+            } else {
+                // Slow DNS would delay the logins of all servers.
+                stalled.contains(&server)
+                    && probe::is_there(primary).await
+                    && probe::hangs(server).await
             };
-            // If the primary is silent too, this machine's own network may have a gap. That can end at any moment, so
-            // the standby is asked once more.
-            let is_lost =
-                is_silent().await && !probe::is_silent(primary).await && is_silent().await;
             is_lost.then_some(server)
         });
         join_all(probes).await.into_iter().flatten().collect()
@@ -196,6 +198,6 @@ mod tests {
 
     #[test]
     fn a_slow_login_is_no_sign_of_a_hang_while_others_end() {
-        assert_eq!(looks(true, |look| [99, look.min(5)], |it| it.stalled().count() > 0), [8, 9]);
+        assert_eq!(looks(true, |look| [99, look.min(5)], |it| it.stalled().count() > 0), [7, 8, 9]);
     }
 }

@@ -61,6 +61,16 @@ async fn silence(host: &str, port: u16) -> (TcpListener, TcpStream) {
     (socket.listen(0).unwrap(), TcpStream::connect((host, port)).await.unwrap())
 }
 
+/// Lets the Postgres at `port` answer for this `listener`.
+fn forward(listener: TcpListener, port: u16) {
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+}
+
 /// A proxy whose database `app_ro` leads to the `hosts`, and whose PgBouncer neither ends nor repeats a login by itself.
 async fn patient_world(hosts: &str, port: u16) -> World {
     let mut world = world(POLL).await;
@@ -81,6 +91,7 @@ const READERS: &str = "{{ readers | join(',', attribute='address') or '127.0.0.1
 async fn a_login_to_a_hanging_standby_is_made_elsewhere() {
     let postgres = start_postgres().await;
     let world = patient_world(READERS, postgres.port).await;
+    forward(TcpListener::bind((ONE, postgres.port)).await.unwrap(), postgres.port);
     let _hangs = TcpListener::bind((TWO, postgres.port)).await.unwrap();
     publish_readers(&world.etcd, &["pg02"], 0).await;
     reads_from(&world, TWO).await;
@@ -113,11 +124,6 @@ async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_
     assert!(!client.is_finished());
     drop(primary);
     ends("the reader is served elsewhere", client).await.unwrap().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = standby.accept().await {
-            let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
-        }
-    });
+    forward(standby, port);
     reads_from(&world, TWO).await;
 }

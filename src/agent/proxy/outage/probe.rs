@@ -21,6 +21,8 @@ const APART: Duration = Duration::from_millis(50);
 pub(in crate::agent::proxy) const SILENCE: Duration = Duration::from_millis(500);
 /// How long a server may take to answer a login. A slower one counts as busy, not as gone.
 const BUSY: Duration = Duration::from_millis(500);
+/// A server hangs if it does not even ask for a password within this time.
+const HANG: Duration = Duration::from_secs(3);
 
 /// Why clients cannot work with a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +38,7 @@ pub(super) enum Gone {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Accepts,
-    /// No answer within [`BUSY`]. The server may be busy with clients, or with its shutdown.
+    /// No answer in time. The server may be busy with clients, or with its shutdown.
     Late,
 }
 
@@ -64,10 +66,19 @@ impl Tripwire {
 
 /// Whether the server would let a client log in that has a password. It may be a standby.
 pub(super) async fn accepts(server: SocketAddr) -> Result<Answer, Gone> {
+    accepts_within(server, BUSY).await
+}
+
+/// Whether the machine of `server` answers, but its Postgres does not.
+pub(in crate::agent::proxy) async fn hangs(server: SocketAddr) -> bool {
+    accepts_within(server, HANG).await == Ok(Answer::Late)
+}
+
+async fn accepts_within(server: SocketAddr, limit: Duration) -> Result<Answer, Gone> {
     let stream = knock(server).await?;
     let mut config = tokio_postgres::Config::new();
     config.user(STRANGER).dbname("postgres").application_name("pgcm proxy");
-    let error = match timeout(BUSY, config.connect_raw(stream, NoTls)).await {
+    let error = match timeout(limit, config.connect_raw(stream, NoTls)).await {
         Ok(Err(error)) => error,
         Ok(Ok(_)) => return Ok(Answer::Accepts),
         Err(_) => return Ok(Answer::Late),
