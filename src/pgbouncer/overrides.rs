@@ -45,7 +45,7 @@ impl Setting {
 }
 
 /// The value of PgBouncer's files, and the one that pgcm has put in its place.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Replaced {
     own: f64,
     value: f64,
@@ -101,10 +101,12 @@ impl Session {
         });
         // All are sent at once, so that PgBouncer has no time to act on the values of its files.
         let (answer, owns) = tokio::join!(biased; self.run("RELOAD"), join_all(again));
-        if answer.is_ok() && !all.is_empty() {
-            for (it, own) in all.values_mut().zip(owns) {
-                it.own = own.ok().flatten().unwrap_or(it.own);
-            }
+        let before = all.clone();
+        for (it, own) in all.values_mut().zip(owns).filter(|_| answer.is_ok()) {
+            it.own = own.ok().flatten().unwrap_or(it.own);
+        }
+        // Held clients would wait for the disk.
+        if *all != before {
             self.overrides.remember(&all);
         }
         answer.map(drop)
