@@ -96,7 +96,7 @@ impl Mover<Postgres> {
     /// Keeps the promotion of this node from sleeping, unless the resource agent does that. It never ends.
     pub async fn hasten_promotion(&self) -> Infallible {
         if let Promotions::Watched(_) = self.manager.promotions() {
-            self.postgres.keep_recovery_awake().await;
+            return self.postgres.keep_recovery_awake().await;
         }
         pending().await
     }

@@ -1,6 +1,9 @@
 //! Shortens a promotion that the cluster manager makes while clients wait.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use tokio::time::sleep;
 use tokio_postgres::types::Type;
@@ -15,9 +18,11 @@ pub const WAKE_RECOVERY: &str = "
     SELECT pg_reload_conf() FROM pg_stat_activity
      WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'";
 
-/// For each time that recovery is woken, the least seconds since the last reload. Each can itself meet the promotion.
-const WAKES_AFTER: [f64; 5] = [0.05, 0.1, 0.2, 0.4, 0.8];
+/// Seconds from a reload to the wake, at first and at most. A wake is a reload too, and can make the promotion sleep again.
+const WAKE_AFTER: [f64; 2] = [0.05, 0.8];
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Each error costs a connection, and lines in the log of Postgres.
+const AFTER_ERROR: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// Keeps two connections open for `duration`, and lets both load what the questions after a promotion need. A new
@@ -28,25 +33,25 @@ impl Postgres {
         let _ = tokio::join!(self.commits(), self.commits());
     }
 
-    /// [Wakes recovery](WAKE_RECOVERY) a few times, if it sleeps after a reload that comes from now on. The caller sets the
+    /// [Wakes recovery](WAKE_RECOVERY) each time that it sleeps after a reload that comes from now on. The caller sets the
     /// time limit.
     ///
     /// A reload starts a walreceiver, so a promotion just after one often sleeps. Without such a reload this does nothing,
     /// because its own would apply settings that nobody has asked for yet.
-    pub async fn keep_recovery_awake(&self) {
+    pub async fn keep_recovery_awake(&self) -> Infallible {
         let begun = Instant::now();
         let sql = format!(
             "{WAKE_RECOVERY} AND extract(epoch FROM now() - pg_conf_load_time()) BETWEEN $1 AND $2"
         );
-        for least in WAKES_AFTER {
-            loop {
-                sleep(POLL_INTERVAL).await;
-                let most = begun.elapsed().as_secs_f64();
-                let ages = [(&least as _, Type::FLOAT8), (&most as _, Type::FLOAT8)];
-                if self.query("wake its recovery", &sql, &ages).await.is_ok_and(|it| !it.is_empty())
-                {
-                    break;
-                }
+        let [mut least, slowest] = WAKE_AFTER;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let most = begun.elapsed().as_secs_f64();
+            let ages = [(&least as _, Type::FLOAT8), (&most as _, Type::FLOAT8)];
+            match self.query("wake its recovery", &sql, &ages).await {
+                Ok(woken) if woken.is_empty() => {}
+                Ok(_) => least = slowest.min(2.0 * least),
+                Err(_) => sleep(AFTER_ERROR).await,
             }
         }
     }
