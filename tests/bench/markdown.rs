@@ -123,19 +123,31 @@ fn growth_table(text: &mut String, growth: &[Growth]) {
         "\n## How the steps grow with the number of proxies\n\n\
          The test uses real `pgcm proxy` processes, all on this machine, and a real etcd. One proxy has a real\n\
          PgBouncer with 50 databases and 50 server connections. 1,000 clients constantly send it queries of 0.1\n\
-         s, so the pause includes the end of running queries.\n\n\
+         s, so the pause includes the end of running queries. The wait is that of one more client with its own pool.\n\n\
          The other PgBouncers have as many databases and clients, but their consoles are simulated. The agents of\n\
          the Postgres nodes are simulated too, so the move itself takes no time here.\n\n\
          Each proxy is resumed in the step `follow`, as soon as it follows the new primary. The step `resume` is\n\
-         for proxies where that failed. The table shows the median of five failovers.\n\n\
-         | proxies | checks ms | pause ms | follow ms | resume ms | clients held ms | the whole failover ms |\n\
-         | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n",
+         for proxies where that failed. The table shows the median of ten failovers.\n\n\
+         | proxies | checks ms | pause ms | follow ms | resume ms | clients held ms | wait ms | 90 % after ms \
+         | the whole failover ms |\n\
+         | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n",
     );
-    for Growth { proxies, checks_ms, pause_ms, follow_ms, resume_ms, held_ms, whole_ms } in growth {
+    for Growth {
+        proxies,
+        checks_ms,
+        pause_ms,
+        follow_ms,
+        resume_ms,
+        held_ms,
+        waited_ms,
+        recovery_ms,
+        whole_ms,
+    } in growth
+    {
         let _ = writeln!(
             text,
             "| {proxies} | {checks_ms:.0} | {pause_ms:.0} | {follow_ms:.0} | {resume_ms:.0} | {held_ms:.0} \
-             | {whole_ms:.0} |"
+             | {waited_ms:.0} | {recovery_ms:.0} | {whole_ms:.0} |"
         );
     }
 }
@@ -180,6 +192,8 @@ mod tests {
             follow_ms: 2.0,
             resume_ms: 3.0,
             held_ms: 6.0,
+            waited_ms: 7.0,
+            recovery_ms: 8.0,
             whole_ms: 20.0,
         });
         let mut cells = None;

@@ -86,6 +86,10 @@ pub(crate) struct Growth {
     pub(crate) resume_ms: f64,
     /// From the beginning of the pause to the end of the resume.
     pub(crate) held_ms: f64,
+    /// The longest time in which an ordinary client got no answer.
+    pub(crate) waited_ms: f64,
+    /// From the beginning of that time until its throughput was back at 90 %.
+    pub(crate) recovery_ms: f64,
     /// From the first check to the last.
     pub(crate) whole_ms: f64,
 }

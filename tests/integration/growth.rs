@@ -7,7 +7,14 @@
 
 use crate::support;
 
-use std::{fmt::Write as _, fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    cell::Cell,
+    fmt::Write as _,
+    fs,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use pgcm::{
     exit::Exit,
@@ -15,7 +22,10 @@ use pgcm::{
     pgbouncer::shown::Flow,
     store::Store,
 };
-use pgcm_testing::goal;
+use pgcm_testing::{
+    commits::{longest_gap, recovery_ms},
+    goal,
+};
 
 use serde_json::{Value, json};
 use support::{
@@ -30,10 +40,16 @@ use support::{
     postgres::{Postgres, connect, start_postgres},
     process::Process,
 };
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval, sleep},
+};
 
 const DATABASES: usize = 50;
 const WAITING_CLIENTS: usize = 1_000;
+/// The ordinary client works this long before a failover, and after it.
+const AROUND: Duration = Duration::from_secs(2);
 const HELD_GOAL: Duration = Duration::from_secs(3);
 /// How far beyond linear growth a step may seem to grow on a machine that others use, too. Four times
 /// as many proxies in quadratic time would be four times beyond it.
@@ -143,7 +159,8 @@ impl Clients {
         let mut running = JoinSet::new();
         for number in 0..WAITING_CLIENTS {
             let stopped = stopped.clone();
-            let client = connect(port, &format!("app{}", number % DATABASES)).await.unwrap();
+            let client =
+                connect(port, &format!("app{}", 1 + number % (DATABASES - 1))).await.unwrap();
             running.spawn(async move {
                 loop {
                     client.simple_query("SELECT pg_sleep(0.1)").await?;
@@ -165,6 +182,31 @@ impl Clients {
     }
 }
 
+/// Does `work` while an ordinary client, which has its own pool, sends a query every 10 ms. Also returns the
+/// milliseconds at which it got its answers.
+async fn beside_a_client<T>(port: u16, work: impl Future<Output = T>) -> (T, Vec<f64>) {
+    let client = connect(port, "app0").await.unwrap();
+    let (begun, mut answers, mut pace) =
+        (Instant::now(), Vec::new(), interval(Duration::from_millis(10)));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let is_over = Cell::new(false);
+    let asks = async {
+        while !is_over.get() {
+            pace.tick().await;
+            client.simple_query("SELECT").await.expect("no client sees an error");
+            answers.push(begun.elapsed().as_secs_f64() * 1_000.0);
+        }
+    };
+    let works = async {
+        sleep(AROUND).await;
+        let result = work.await;
+        sleep(AROUND).await;
+        is_over.set(true);
+        result
+    };
+    (tokio::join!(works, asks).0, answers)
+}
+
 /// The checks refuse a pause that PgBouncer's clients could not outlast.
 fn limits() -> OperationOptions {
     OperationOptions {
@@ -184,6 +226,10 @@ struct Times {
     resume: u64,
     held: u64,
     whole: u64,
+    /// The longest time in which the ordinary client got no answer.
+    waited: u64,
+    /// From the beginning of that time until its throughput was back at 90 %, or else until its last answer.
+    recovery: u64,
 }
 
 async fn move_once(etcd: &Arc<Store>, cluster: &FakeCluster, hosts: &[Host]) -> Times {
@@ -194,10 +240,10 @@ async fn move_once(etcd: &Arc<Store>, cluster: &FakeCluster, hosts: &[Host]) -> 
         serve(cluster, hosts).await && registered().await == all
     })
     .await;
-    let report = move_when_healthy(etcd).await;
+    let (report, answers) = beside_a_client(hosts[0].port(), move_when_healthy(etcd)).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(serve(cluster, hosts).await, "some PgBouncer does not serve: {report}");
-    times(&report)
+    times(&report, &answers)
 }
 
 /// A failover. Proxies that were just started, all at once on a few processors, may have waited too
@@ -221,7 +267,9 @@ async fn serve(cluster: &FakeCluster, hosts: &[Host]) -> bool {
     true
 }
 
-fn times(report: &Report) -> Times {
+fn times(report: &Report, answers: &[f64]) -> Times {
+    let gap = longest_gap(answers).expect("two answers");
+    let recovery = recovery_ms(answers, 0.0..AROUND.as_secs_f64() * 1_000.0, gap.from_ms);
     let step = |name: &str| {
         let steps = &mut report.steps.iter();
         steps.find(|step| step.step == name).expect("a step of that name").duration_ms
@@ -233,6 +281,8 @@ fn times(report: &Report) -> Times {
         resume: step("resume"),
         held: report.clients_held_ms.expect("clients were held"),
         whole: report.duration_ms,
+        waited: gap.length_ms as u64,
+        recovery: recovery.unwrap_or(answers[answers.len() - 1] - gap.from_ms) as u64,
     }
 }
 
@@ -247,7 +297,7 @@ fn plan() -> (Vec<u32>, usize) {
     let given = std::env::var("PGCM_PROXIES").unwrap_or_default();
     let sizes: Vec<u32> =
         given.split_whitespace().map(|size| size.parse().expect("a number of proxies")).collect();
-    if sizes.is_empty() { (vec![3, 10], 1) } else { (sizes, 5) }
+    if sizes.is_empty() { (vec![3, 10], 1) } else { (sizes, 10) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,6 +326,8 @@ async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
             "follow_ms": median(&all, |times| times.follow),
             "resume_ms": median(&all, |times| times.resume),
             "held_ms": held,
+            "waited_ms": median(&all, |times| times.waited),
+            "recovery_ms": median(&all, |times| times.recovery),
             "whole_ms": median(&all, |times| times.whole),
         }));
         println!("{size} proxies: {all:?}");
