@@ -229,9 +229,9 @@ fn planned(page: &mut Page, plan: &Plan) {
     }
     plan.prediction.iter().for_each(|it| predicted(page, it));
     let Some(Expected { failovers, clients_held, steps }) = &plan.expected else {
-        return page.detail("no failover is on record, so expected durations are unknown");
+        return page.detail("no failover is on record, so the durations of the steps are unknown");
     };
-    page.section(Tone::Strong, &format!("expected, from the failovers on record ({failovers})"));
+    page.section(Tone::Strong, &format!("earlier failovers ({failovers})"));
     let row = |name: &str, Spread { median_ms, worst_ms }| {
         [name.to_owned(), span(median_ms), span(worst_ms)]
     };
