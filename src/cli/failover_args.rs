@@ -53,8 +53,8 @@ pub struct Failover {
     #[arg(long, value_enum, default_value_t = Output::Text)]
     pub output: Output,
 
-    /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more [default:
-    /// from the configuration]
+    /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more. If one is
+    /// slow, that second question gets twice the time [default: from the configuration]
     #[arg(long, value_name = "SPAN")]
     pub health_check_timeout: Option<Span>,
 

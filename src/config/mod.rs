@@ -307,7 +307,8 @@ section! {
     pub struct Failover {
         /// Agents to call, as `host:port`. Empty: the agents registered in etcd.
         "endpoints" endpoints: Vec<String> = Vec::new(),
-        /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more.
+        /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more. If one is
+        /// slow, that second question gets twice the time.
         "health-check-timeout" health_check_timeout: Span = secs(5),
         /// Agents that must answer, such as `"pg01/supervise"` and `"app01/proxy"`. For machines that come and go, give
         /// the least number: `"*.web.apps/proxy >= 2"`. Machines that have run `pgcm join` are expected anyway. pgcm

@@ -64,17 +64,26 @@ impl Observed {
 }
 
 impl Run {
-    /// Asks every agent, and asks again while something is missing that may come by itself. Proxies test `proxy_target`
-    /// instead of the next primary, if there is one.
+    /// Asks every agent, and asks again while something is missing that may come by itself. A slow agent gets twice the
+    /// time for that. Proxies test `proxy_target` instead of the next primary, if there is one.
     ///
     /// # Errors
     /// If the store does not answer.
     pub async fn observe(&self, proxy_target: Option<&str>) -> Result<Observed, StepError> {
         let begun = Instant::now();
-        let mut observed = self.observe_once(proxy_target).await?;
+        let timed = || async {
+            let asked = Instant::now();
+            let observed = self.observe_once(proxy_target).await?;
+            Ok::<_, StepError>((observed, asked.elapsed() >= self.options.health_check_timeout))
+        };
+        let (mut observed, mut is_late) = timed().await?;
+        // With a `proxy_target`, the first question has had twice the time.
+        let is_slow = is_late && proxy_target.is_none() && self.lacks_checks(&observed.findings);
+        if is_slow && !std::mem::replace(&mut self.facts.lock().is_slow, true) {
+            (observed, is_late) = timed().await.unwrap_or((observed, true));
+        }
         // An agent that hangs would cost its limit twice.
-        let hangs = begun.elapsed() >= self.options.health_check_timeout;
-        if observed.findings.iter().any(is_missing) && !hangs {
+        if observed.findings.iter().any(is_missing) && !is_late {
             sleep(MOMENT).await;
             observed = self.observe_once(proxy_target).await?;
         }
@@ -85,21 +94,10 @@ impl Run {
         Ok(observed)
     }
 
-    /// Like [`Self::observe`], but asks once more with twice the time if an agent is slow: it has reported its health, but
-    /// has not finished its checks.
-    ///
-    /// # Errors
-    /// If the store does not answer the first time.
-    pub async fn observe_patiently(&self) -> Result<Observed, StepError> {
-        let begun = Instant::now();
-        let observed = self.observe(None).await?;
-        let is_open = |it: &ReportedFinding| it.refuses() && it.finding.check == Check::AgentChecks;
-        let is_slow = begun.elapsed() >= self.options.health_check_timeout
-            && observed.findings.iter().any(is_open);
-        if !is_slow || std::mem::replace(&mut self.facts.lock().is_slow, true) {
-            return Ok(observed);
-        }
-        Ok(self.observe_once(None).await.unwrap_or(observed))
+    /// Whether an agent has reported its health, but has not finished its checks.
+    fn lacks_checks(&self, findings: &[ReportedFinding]) -> bool {
+        findings.iter().any(|it| it.refuses() && it.finding.check == Check::AgentChecks)
+            && !self.overrides(&Check::AgentChecks)
     }
 
     /// The agents that have answered the last checks. `None` if those have found no primary or no target.

@@ -51,7 +51,7 @@ pub trait Table: Send + Sync {
 
     /// Checks whether the operation may begin, for [`steps::checks`]. It runs again if the lock was not free at once.
     async fn check(&self, run: &Run) -> Result<(), StepError> {
-        run.accept(run.observe_patiently().await?)
+        run.accept(run.observe(None).await?)
     }
 
     /// Prepares the nodes, for [`steps::prepare`]. It is repeated now and then while pgcm seeks a moment to pause.

@@ -75,7 +75,7 @@ impl Table for Failover {
 
     async fn check(&self, run: &Run) -> Result<(), StepError> {
         primary_stop::check_with_time(run, async {
-            let mut observed = run.observe_patiently().await?;
+            let mut observed = run.observe(None).await?;
             // The standby that the view calls synchronous has lost that role since.
             let is_outdated =
                 |it: &Finding| it.check == Check::Target && it.severity == Severity::Warn;
