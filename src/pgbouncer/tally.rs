@@ -25,6 +25,8 @@ pub struct Tally {
     pub unserved: u64,
     /// The pools of the last look that had no server, and whether a login has failed there.
     empty: HashMap<Key, (Pool, bool)>,
+    /// The database of each pool of the last look, and its waiting clients.
+    waiting: Vec<(String, u64)>,
     /// How many transactions each database had ended at the last look.
     transactions: HashMap<String, u64>,
     /// The pools that do not count, because their wait is older than the pause.
@@ -34,6 +36,11 @@ pub struct Tally {
 impl Tally {
     /// Takes in the next look at the `pools` and at the `transactions` of their databases, `since` the pause began.
     pub fn see(&mut self, pools: &[Pool], transactions: HashMap<String, u64>, since: Duration) {
+        // A count that has fallen is that of a new process. The clients of the old one are gone.
+        let is_reset = |name: &String| transactions.get(name) < self.transactions.get(name);
+        self.unserved +=
+            self.waiting.iter().filter(|it| is_reset(&it.0)).map(|it| it.1).sum::<u64>();
+        self.waiting = pools.iter().map(|it| (it.database.clone(), it.waiting_clients)).collect();
         let mut before = std::mem::take(&mut self.empty);
         for pool in pools {
             if pool.longest_wait > since + STUCK_BEFORE {
@@ -140,5 +147,14 @@ mod tests {
         let served = |look| Tally::default().are_served(&[pool(look)], Duration::from_millis(100));
         assert!(served([9, 4, 30, 0, 2]) && served([9, 0, 0, 0, 0]));
         assert!(!served([9, 4, 400, 0, 2]) && !served([9, 1, 30, 1, 0]));
+    }
+
+    #[test]
+    fn clients_that_waited_in_a_pgbouncer_that_has_died_are_unserved() {
+        let (mut tally, waits) = (Tally::default(), pool([2, 5, 10, 1, 1]));
+        let transactions = HashMap::from([(waits.database.clone(), 90)]);
+        tally.see(&[waits], transactions, Duration::ZERO);
+        tally.see(&[], HashMap::new(), Duration::ZERO);
+        assert_eq!(tally.unserved, 5);
     }
 }
