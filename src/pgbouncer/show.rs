@@ -252,7 +252,11 @@ impl Session {
                 _ => return None,
             };
             let mark = ["ptr", since].map(|it| row.text(it).unwrap_or_default());
-            Some(Request { server: place(row)?, mark: mark.join(" "), is_login })
+            let (database, has_tls) = (
+                row.text("database")?.to_owned(),
+                row.text("tls").is_some_and(|it| !it.is_empty()),
+            );
+            Some(Request { server: place(row)?, mark: mark.join(" "), database, is_login, has_tls })
         };
         Ok(self.run(SERVERS).await?.iter().filter_map(request).collect())
     }

@@ -152,7 +152,10 @@ pub struct Request {
     pub server: SocketAddr,
     /// Names the connection, and the second in which its login began or Postgres has last sent something on it.
     pub mark: String,
+    pub database: String,
     pub is_login: bool,
+    /// Whether its TLS handshake has begun. PgBouncer does not show whether that has ended.
+    pub has_tls: bool,
 }
 
 /// An open transaction that prevents a PAUSE from completing.

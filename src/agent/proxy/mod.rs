@@ -19,6 +19,7 @@ pub mod lost;
 mod mistakes;
 pub mod outage;
 mod ports;
+mod postponement;
 pub mod reload;
 pub mod render;
 pub mod render_check;
@@ -193,6 +194,7 @@ impl Proxy {
                 () = self.wake.notified() => {}
                 () = self.render_check.progress() => {}
                 () = self.login_check.progress() => self.checked_templates = None,
+                () = tokio::time::sleep(reload::POSTPONED_BY), if self.processes.iter().any(Process::is_postponed) => {}
                 () = tokio::time::sleep(self.options.poll_interval) => {}
             }
         }

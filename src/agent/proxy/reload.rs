@@ -10,7 +10,10 @@ use std::{
 use futures_util::future::join_all;
 
 use crate::{
-    agent::{pause::Pauser, proxy::render_check::Databases},
+    agent::{
+        pause::Pauser,
+        proxy::{postponement::Postponement, render_check::Databases},
+    },
     pgbouncer::{
         Console, ConsoleError, Session,
         files::Refusal,
@@ -21,6 +24,8 @@ use crate::{
 
 /// A RELOAD that did not help is repeated after this long.
 const AGAIN: Duration = Duration::from_secs(5);
+/// The time until the next look whether a postponed RELOAD can be sent.
+pub(super) const POSTPONED_BY: Duration = Duration::from_millis(250);
 /// The age at which a console session is closed, until the next poll. After SIGTERM, PgBouncer waits for all its
 /// clients, also those of the console, and does not show that it does.
 const SESSION: Duration = Duration::from_secs(8);
@@ -64,6 +69,10 @@ pub struct Process {
     file: Option<PathBuf>,
     /// The change of the files that this PgBouncer has not loaded yet.
     pending: Change,
+    /// Whether this PgBouncer was seen to use the present primary, and has shown no problem since.
+    has_primary: bool,
+    /// The wait of the RELOAD for the `pending` change, once that has begun.
+    postponement: Option<Postponement>,
     /// Whether this PgBouncer was sent a RELOAD since its start, and did not refuse the last one.
     reloaded: bool,
     not_before: Option<Instant>,
@@ -86,6 +95,8 @@ impl Process {
             is_down: false,
             file: None,
             pending: Change::Nothing,
+            has_primary: false,
+            postponement: None,
             reloaded: false,
             not_before: None,
             reloads: 0,
@@ -110,6 +121,11 @@ impl Process {
         self.file.as_ref()
     }
 
+    /// Whether a RELOAD waits for logins.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.has_primary && !self.is_down && self.postponement.is_some()
+    }
+
     /// The connections on which this PgBouncer may be waiting for Postgres.
     pub(super) async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
         match &self.session {
@@ -127,6 +143,7 @@ impl Process {
     ) -> Result<Warning, ReloadError> {
         if change > Change::Nothing {
             self.pending = self.pending.max(change);
+            self.has_primary &= change == Change::Files;
             self.not_before = None;
         }
         let kept = self.session.is_some();
@@ -136,6 +153,7 @@ impl Process {
             result = self.check(expected).await;
             self.disconnect_after(&result);
         }
+        self.has_primary &= !matches!(result, Err(ReloadError::Differs { .. }));
         self.is_down = self.session.is_none();
         self.close_if_old();
         result
@@ -195,12 +213,14 @@ impl Process {
         if !self.must_load(&files) {
             let databases = session.databases().await.map_err(|source| self.failed(source))?;
             if files.can_load() && self.problem(&files, &databases).is_some() {
-                self.pending = Change::Files;
+                (self.pending, self.has_primary) = (Change::Files, false);
             }
             shown = Some(databases);
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
-            self.spare_logins(session, &files).await.map_err(|source| self.failed(source))?;
+            if !self.spare_logins(session, &files).await.map_err(|source| self.failed(source))? {
+                return Ok(None);
+            }
             self.reload(session).await.map_err(|source| self.failed(source))?;
             shown = None;
         }
@@ -214,22 +234,51 @@ impl Process {
         if let Some(Some(tested)) = tested {
             self.remember(tested);
         }
+        self.has_primary |= files.can_load();
         Ok(self.old_database(&files, &shown))
     }
 
-    /// Before a RELOAD: lets open logins finish, or else lets their pools try the next one soon.
+    /// Before a RELOAD: gives the databases that the `files` move a moment to finish their logins, or else lets their pools try
+    /// the next one soon. Returns whether the RELOAD is to be sent now.
     async fn spare_logins(
-        &self,
+        &mut self,
         session: &Session,
         files: &FileState<'_>,
-    ) -> Result<(), ConsoleError> {
+    ) -> Result<bool, ConsoleError> {
         // Clients may be waiting for a new primary, and logins to the old one are of no use.
-        let may_end_one = self.pending == Change::Primary || !await_logins(session, files).await?;
+        let mut may_end_one = self.pending == Change::Primary;
+        if !may_end_one {
+            let moving = moving(session, files).await?;
+            if self.postpones(session, &moving).await? {
+                return Ok(false);
+            }
+            let is_known = self.has_primary && matches!(files, FileState::Good(_));
+            may_end_one =
+                !session.await_logins(|it| !is_known || moving.contains(&it.database)).await?;
+            if self.postpones(session, &moving).await? {
+                return Ok(false);
+            }
+        }
         if let Some(pauser) = self.pauser.as_ref().filter(|_| may_end_one) {
             // The RELOAD is needed also if this fails.
             let _ = pauser.before_ending_login(session).await;
         }
-        Ok(())
+        self.postponement = None;
+        Ok(true)
+    }
+
+    /// Whether the RELOAD waits for the logins of databases that are not `moving`.
+    async fn postpones(
+        &mut self,
+        session: &Session,
+        moving: &HashSet<String>,
+    ) -> Result<bool, ConsoleError> {
+        if !self.has_primary {
+            return Ok(false);
+        }
+        let (requests, now) = (session.requests().await?.into_iter(), Instant::now());
+        let logins = requests.filter(|it| it.is_login && !moving.contains(&it.database)).collect();
+        Ok(self.postponement.get_or_insert_with(|| Postponement::new(now)).goes_on(logins, now))
     }
 
     /// Whether PgBouncer needs a RELOAD, and may get one with these `files`.
@@ -296,20 +345,13 @@ impl Process {
     }
 }
 
-/// Gives the databases that the `files` move a moment to finish their logins to Postgres. A RELOAD would end those, and
-/// PgBouncer then refuses queries until its next login. Readers move soon after a failover, when their pool is growing.
-/// Returns whether all have finished.
-async fn await_logins(session: &Session, files: &FileState<'_>) -> Result<bool, ConsoleError> {
-    let mut staying: HashSet<&str> = HashSet::new();
-    if let FileState::Good(wanted) = files {
-        let shown = session.databases().await?;
-        let places: HashMap<&str, &ShownDatabase> =
-            shown.iter().map(|it| (&*it.name, it)).collect();
-        let stays =
-            |it: &&ShownDatabase| places.get(&*it.name).is_some_and(|now| now.is_beside(it));
-        staying.extend(wanted.iter().filter(stays).map(|it| &*it.name));
-    }
-    session.await_logins(|pool| !staying.contains(&*pool.database)).await
+/// The databases to which the `files` are known to give another place. A RELOAD ends their logins, and PgBouncer then refuses
+/// their queries until its next login.
+async fn moving(session: &Session, files: &FileState<'_>) -> Result<HashSet<String>, ConsoleError> {
+    let FileState::Good(wanted) = files else { return Ok(HashSet::new()) };
+    let places: HashMap<&str, &ShownDatabase> = wanted.iter().map(|it| (&*it.name, it)).collect();
+    let moves = |it: &ShownDatabase| places.get(&*it.name).is_some_and(|then| !then.is_beside(it));
+    Ok(session.databases().await?.into_iter().filter(moves).map(|it| it.name).collect())
 }
 
 /// What is known about the files of a PgBouncer.

@@ -184,7 +184,13 @@ mod tests {
     fn looks(is_login: bool, marks: fn(u32) -> [u32; 2], is_so: fn(&Ages) -> bool) -> Vec<u32> {
         let (server, mut ages) = (([10, 0, 0, 2], 5432).into(), Ages::default());
         Vec::from_iter((0..10).filter(|&look| {
-            ages.see(&marks(look).map(|it| Request { server, mark: it.to_string(), is_login }));
+            ages.see(&marks(look).map(|it| Request {
+                server,
+                mark: it.to_string(),
+                database: String::new(),
+                is_login,
+                has_tls: false,
+            }));
             is_so(&ages)
         }))
     }

@@ -2,7 +2,10 @@
 
 use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpSocket, TcpStream},
+};
 
 use super::*;
 use crate::support::stage::standby;
@@ -125,5 +128,34 @@ async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_
     drop(primary);
     ends("the reader is served elsewhere", client).await.unwrap().unwrap();
     forward(standby, port);
+    reads_from(&world, TWO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
+    let (mut world, server) = (world(POLL).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let port = server.local_addr().unwrap().port();
+    let own = "server_tls_sslmode = require\nserver_connect_timeout = 3600";
+    let rest = settings(world.pgbouncer.dir(), world.pgbouncer.port, own);
+    let other = format!("other = host=127.0.0.1 port={port}");
+    write(
+        &world.pgbouncer,
+        "template",
+        &format!("{DATABASES}app_ro = host={READERS}\n{other}\n{rest}"),
+    );
+    reads_from(&world, "127.0.0.1").await;
+    let client = tokio::spawn(connect(world.pgbouncer.port, "other"));
+    let mut login = ends("PgBouncer connects", server.accept()).await.unwrap().0;
+    ends("it asks for TLS", login.read_u64()).await.unwrap();
+    login.write_u8(b'S').await.unwrap();
+    ends("its handshake begins", login.read_u8()).await.unwrap();
+    let reloads = world.reload_count();
+    publish_readers(&world.etcd, &["pg02"], 0).await;
+    // Waiting for something not to happen.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    world.until("the proxy is healthy meanwhile", |state| state.proven).await;
+    assert_eq!(world.reload_count(), reloads);
+    client.abort();
+    drop((server, login));
     reads_from(&world, TWO).await;
 }
