@@ -36,11 +36,15 @@ pub struct Tally {
 impl Tally {
     /// Takes in the next look at the `pools` and at the `transactions` of their databases, `since` the pause began.
     pub fn see(&mut self, pools: &[Pool], transactions: HashMap<String, u64>, since: Duration) {
-        // A count that has fallen is that of a new process. The clients of the old one are gone.
+        // A count falls only in a new process or after KILL. Both have ended the waiting clients.
         let is_reset = |name: &String| transactions.get(name) < self.transactions.get(name);
         self.unserved +=
             self.waiting.iter().filter(|it| is_reset(&it.0)).map(|it| it.1).sum::<u64>();
-        self.waiting = pools.iter().map(|it| (it.database.clone(), it.waiting_clients)).collect();
+        self.waiting = pools
+            .iter()
+            .filter(|it| !self.stuck.contains(&key(it)))
+            .map(|it| (it.database.clone(), it.waiting_clients))
+            .collect();
         let mut before = std::mem::take(&mut self.empty);
         for pool in pools {
             if pool.longest_wait > since + STUCK_BEFORE {

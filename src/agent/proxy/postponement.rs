@@ -5,16 +5,45 @@
 //! failover.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     time::{Duration, Instant},
 };
 
-use crate::pgbouncer::shown::Request;
+use crate::pgbouncer::shown::{Request, ShownDatabase, UNNAMED};
 
 /// No RELOAD waits longer.
 const LIMIT: Duration = Duration::from_secs(30);
+/// The same if it takes a server out of use. That may be dead, and a standby that is to stop waits only ten seconds.
+const SHORT_LIMIT: Duration = Duration::from_secs(5);
 /// If no login has begun or ended for this long, their server is taken for dead.
 const STUCK: Duration = Duration::from_secs(3);
+
+/// What a RELOAD is known to do. The default is for files that cannot be tested.
+#[derive(Default)]
+pub(super) struct Effect {
+    /// The databases that get another place. It ends their logins in any case.
+    pub(super) moving: HashSet<String>,
+    /// Whether each server of those still has a database afterwards.
+    keeps_servers: bool,
+}
+
+impl Effect {
+    pub(super) fn of(wanted: &[ShownDatabase], mut shown: Vec<ShownDatabase>) -> Self {
+        let by_name: HashMap<&str, &ShownDatabase> =
+            wanted.iter().map(|it| (&*it.name, it)).collect();
+        shown.retain(|it| {
+            by_name.get(&*it.name).or(by_name.get(UNNAMED)).is_some_and(|then| !then.is_beside(it))
+        });
+        let kept: HashSet<_> = wanted.iter().flat_map(servers).collect();
+        let keeps_servers = shown.iter().flat_map(servers).all(|it| kept.contains(&it));
+        Self { moving: shown.into_iter().map(|it| it.name).collect(), keeps_servers }
+    }
+}
+
+/// Each host of a `database`, with the port.
+fn servers(database: &ShownDatabase) -> impl Iterator<Item = (&str, &str)> {
+    database.host.as_deref().unwrap_or_default().split(',').map(|host| (host, &*database.port))
+}
 
 /// The wait of one RELOAD.
 pub(super) struct Postponement {
@@ -28,13 +57,21 @@ impl Postponement {
         Self { begun: now, logins: HashSet::new(), changed_at: now }
     }
 
-    /// Whether the RELOAD waits for these open `logins`.
-    pub(super) fn goes_on(&mut self, logins: HashSet<Request>, now: Instant) -> bool {
+    /// Whether a RELOAD with this `effect` waits for any of PgBouncer's open `requests`.
+    pub(super) fn goes_on(
+        &mut self,
+        effect: &Effect,
+        requests: Vec<Request>,
+        now: Instant,
+    ) -> bool {
+        let counts = |it: &Request| it.is_login && !effect.moving.contains(&it.database);
+        let logins: HashSet<Request> = requests.into_iter().filter(counts).collect();
+        let limit = if effect.keeps_servers { LIMIT } else { SHORT_LIMIT };
         if logins != self.logins {
             (self.logins, self.changed_at) = (logins, now);
         }
         let is_stuck = now - self.changed_at >= STUCK;
-        now - self.begun < LIMIT && self.logins.iter().any(|it| it.has_tls || !is_stuck)
+        now - self.begun < limit && self.logins.iter().any(|it| it.has_tls || !is_stuck)
     }
 }
 
@@ -42,28 +79,59 @@ impl Postponement {
 mod tests {
     use super::*;
 
-    /// The second at which the RELOAD is sent, if a login with this `mark` is open in each second.
-    fn sent_at(has_tls: bool, mark: fn(u64) -> Option<u64>) -> Option<u64> {
+    fn databases(name: &str, readers: &str) -> Vec<ShownDatabase> {
+        Vec::from([("app", "a"), (name, readers)].map(|(name, host)| ShownDatabase {
+            name: name.to_owned(),
+            host: Some(host.to_owned()),
+            port: String::new(),
+            paused: false,
+            disabled: false,
+            min_pool_size: 0,
+        }))
+    }
+
+    /// The readers use the entry `*`, and the primary is `a`.
+    fn readers_move(from: &str, to: &str) -> Effect {
+        Effect::of(&databases(UNNAMED, to), databases("reports", from))
+    }
+
+    /// The second at which the RELOAD is sent, if in each second `database` has a login with this `mark`.
+    fn sent_at(
+        effect: &Effect,
+        (database, has_tls): (&str, bool),
+        mark: fn(u64) -> Option<u64>,
+    ) -> Option<u64> {
         let (begun, server) = (Instant::now(), ([10, 0, 0, 1], 5432).into());
         let login = |mark: u64| Request {
             server,
             mark: mark.to_string(),
-            database: String::new(),
+            database: database.to_owned(),
             is_login: true,
             has_tls,
         };
         let mut wait = Postponement::new(begun);
         (0..99).find(|&at| {
-            !wait.goes_on(HashSet::from_iter(mark(at).map(login)), begun + Duration::from_secs(at))
+            !wait.goes_on(
+                effect,
+                Vec::from_iter(mark(at).map(login)),
+                begun + Duration::from_secs(at),
+            )
         })
     }
 
     #[test]
     fn a_reload_waits_for_a_rush_and_for_a_handshake_but_not_for_a_dead_server_or_for_ever() {
-        assert_eq!(sent_at(false, |_| None), Some(0));
-        assert_eq!(sent_at(false, |at| (at < 9).then_some(at)), Some(9));
-        assert_eq!(sent_at(false, |_| Some(0)), Some(3));
-        assert_eq!(sent_at(true, |_| Some(0)), Some(30));
-        assert_eq!(sent_at(false, Some), Some(30));
+        let effect = &readers_move("a", "b");
+        assert_eq!(sent_at(effect, ("app", false), |_| None), Some(0));
+        assert_eq!(sent_at(effect, ("app", false), |at| (at < 9).then_some(at)), Some(9));
+        assert_eq!(sent_at(effect, ("app", false), |_| Some(0)), Some(3));
+        assert_eq!(sent_at(effect, ("app", true), |_| Some(0)), Some(30));
+        assert_eq!(sent_at(effect, ("reports", true), Some), Some(0));
+    }
+
+    #[test]
+    fn a_standby_loses_its_readers_sooner_than_it_gets_them() {
+        assert_eq!(sent_at(&readers_move("b", "b,c"), ("app", true), Some), Some(30));
+        assert_eq!(sent_at(&readers_move("b,c", "b"), ("app", true), Some), Some(5));
     }
 }

@@ -12,7 +12,10 @@ use futures_util::future::join_all;
 use crate::{
     agent::{
         pause::Pauser,
-        proxy::{postponement::Postponement, render_check::Databases},
+        proxy::{
+            postponement::{Effect, Postponement},
+            render_check::Databases,
+        },
     },
     pgbouncer::{
         Console, ConsoleError, Session,
@@ -80,6 +83,7 @@ pub struct Process {
     /// The databases that this PgBouncer had to show at the last check. `former` has their earlier places.
     last: Option<Databases>,
     former: HashSet<Place>,
+    warning: Warning,
 }
 
 /// A problem of a PgBouncer that follows its files; `None` if there is none.
@@ -102,6 +106,7 @@ impl Process {
             reloads: 0,
             last: None,
             former: HashSet::new(),
+            warning: None,
         }
     }
 
@@ -123,7 +128,7 @@ impl Process {
 
     /// Whether a RELOAD waits for logins.
     pub(super) fn is_postponed(&self) -> bool {
-        self.has_primary && !self.is_down && self.postponement.is_some()
+        self.postponement.is_some()
     }
 
     /// The connections on which this PgBouncer may be waiting for Postgres.
@@ -174,6 +179,7 @@ impl Process {
         // A PgBouncer that is late still reads thousands of databases. Another one has read its files when it started.
         if !matches!(source, ConsoleError::TimedOut { .. }) {
             (self.reloaded, self.not_before) = (false, None);
+            (self.has_primary, self.postponement) = (false, None);
         }
         true
     }
@@ -211,6 +217,7 @@ impl Process {
         let files = FileState::of(tested);
         let mut shown = None;
         if !self.must_load(&files) {
+            self.postponement = None;
             let databases = session.databases().await.map_err(|source| self.failed(source))?;
             if files.can_load() && self.problem(&files, &databases).is_some() {
                 (self.pending, self.has_primary) = (Change::Files, false);
@@ -219,7 +226,7 @@ impl Process {
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
             if !self.spare_logins(session, &files).await.map_err(|source| self.failed(source))? {
-                return Ok(None);
+                return Ok(self.warning.clone());
             }
             self.reload(session).await.map_err(|source| self.failed(source))?;
             shown = None;
@@ -235,7 +242,8 @@ impl Process {
             self.remember(tested);
         }
         self.has_primary |= files.can_load();
-        Ok(self.old_database(&files, &shown))
+        self.warning = self.old_database(&files, &shown);
+        Ok(self.warning.clone())
     }
 
     /// Before a RELOAD: gives the databases that the `files` move a moment to finish their logins, or else lets their pools try
@@ -248,14 +256,18 @@ impl Process {
         // Clients may be waiting for a new primary, and logins to the old one are of no use.
         let mut may_end_one = self.pending == Change::Primary;
         if !may_end_one {
-            let moving = moving(session, files).await?;
-            if self.postpones(session, &moving).await? {
+            let effect = match files {
+                FileState::Good(wanted) => Effect::of(wanted, session.databases().await?),
+                _ => Effect::default(),
+            };
+            if self.postpones(session, &effect).await? {
                 return Ok(false);
             }
             let is_known = self.has_primary && matches!(files, FileState::Good(_));
-            may_end_one =
-                !session.await_logins(|it| !is_known || moving.contains(&it.database)).await?;
-            if self.postpones(session, &moving).await? {
+            may_end_one = !session
+                .await_logins(|it| !is_known || effect.moving.contains(&it.database))
+                .await?;
+            if self.postpones(session, &effect).await? {
                 return Ok(false);
             }
         }
@@ -267,18 +279,20 @@ impl Process {
         Ok(true)
     }
 
-    /// Whether the RELOAD waits for the logins of databases that are not `moving`.
+    /// Whether a RELOAD with this `effect` waits for the logins of other databases.
     async fn postpones(
         &mut self,
         session: &Session,
-        moving: &HashSet<String>,
+        effect: &Effect,
     ) -> Result<bool, ConsoleError> {
         if !self.has_primary {
             return Ok(false);
         }
-        let (requests, now) = (session.requests().await?.into_iter(), Instant::now());
-        let logins = requests.filter(|it| it.is_login && !moving.contains(&it.database)).collect();
-        Ok(self.postponement.get_or_insert_with(|| Postponement::new(now)).goes_on(logins, now))
+        let (requests, now) = (session.requests().await?, Instant::now());
+        Ok(self
+            .postponement
+            .get_or_insert_with(|| Postponement::new(now))
+            .goes_on(effect, requests, now))
     }
 
     /// Whether PgBouncer needs a RELOAD, and may get one with these `files`.
@@ -343,15 +357,6 @@ impl Process {
             database.host.as_deref().unwrap_or("a Unix socket")
         ))
     }
-}
-
-/// The databases to which the `files` are known to give another place. A RELOAD ends their logins, and PgBouncer then refuses
-/// their queries until its next login.
-async fn moving(session: &Session, files: &FileState<'_>) -> Result<HashSet<String>, ConsoleError> {
-    let FileState::Good(wanted) = files else { return Ok(HashSet::new()) };
-    let places: HashMap<&str, &ShownDatabase> = wanted.iter().map(|it| (&*it.name, it)).collect();
-    let moves = |it: &ShownDatabase| places.get(&*it.name).is_some_and(|then| !then.is_beside(it));
-    Ok(session.databases().await?.into_iter().filter(moves).map(|it| it.name).collect())
 }
 
 /// What is known about the files of a PgBouncer.

@@ -209,7 +209,7 @@ async fn a_removed_catch_all_that_still_leads_to_an_old_primary_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
+async fn while_clients_wait_pgbouncer_gets_one_reload_between_two_questions() {
     let mut world = world(Duration::from_secs(3_600)).await;
     let text = fs::read_to_string(&world.template).unwrap();
     write(&world.pgbouncer, "template", &format!("{text}verbose = 1\n"));
@@ -222,7 +222,7 @@ async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
     };
     // The questions of an earlier pass may come late. Then the primary moves again.
     let (timeline, nodes) = (Cell::new(6), [("pg01", ONE), ("pg02", TWO)]);
-    eventually("a RELOAD and one question come first", async || {
+    eventually("one look at the logins, a RELOAD and one question come first", async || {
         tokio::time::sleep(Duration::from_millis(300)).await;
         let before = asked(&world).len();
         timeline.set(timeline.get() + 1);
@@ -234,7 +234,7 @@ async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
         let asked = asked(&world).split_off(before);
         // The next pass may ask again, when clients no longer wait.
         assert_eq!(asked.iter().filter(|query| *query == "RELOAD").count(), 1, "{asked:?}");
-        equal(asked[..2].to_vec(), ["RELOAD", "SHOW DATABASES"])
+        equal(asked[..3].to_vec(), ["SHOW SERVERS", "RELOAD", "SHOW DATABASES"])
     })
     .await;
 }
