@@ -15,16 +15,12 @@ use tokio::time::timeout;
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
+    lull::LOGIN_STEP,
     shown::{Blocker, Flow, Pool, ShownDatabase, is_among},
 };
 
 /// Wait between two checks or attempts.
 const STEP: Duration = Duration::from_millis(20);
-/// A login takes a few milliseconds, and the next one may follow at once.
-pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
-/// A pool that has logged in within this time may still be growing, and begin another login at any moment.
-const GROWS: Duration = Duration::from_millis(150);
-
 /// The list of so many pools fits into the buffer of a socket. PgBouncer would send its answer to PAUSE ahead of the rest.
 const LISTED_AT_ONCE: u64 = 500;
 
@@ -102,7 +98,7 @@ async fn pause_one(
     let (asker, session) = tokio::try_join!(console.connect(), console.connect())?;
     let ((), lister) = tokio::try_join!(asker.check_resumes(), lister(console, &session))?;
     let logins_until = terms.login_limit.map_or(end, |it| Instant::now() + it.min(terms.limit / 2));
-    if !logins_end(&asker, |_| true, logins_until).await? && terms.login_limit.is_none() {
+    if !asker.logins_end(|_| true, logins_until).await? && terms.login_limit.is_none() {
         return Err(late());
     }
     // PgBouncer does not answer while a spared client has its connection.
@@ -182,42 +178,6 @@ async fn is_drained(session: &Session, disconnectable: &[String]) -> Result<bool
             .count() as u64
     };
     Ok(busy.iter().all(|pool| pool.busy_servers <= of(pool)))
-}
-
-/// Waits until the pools that are `meant` are not logging in to Postgres. Returns false if they still are at `end`.
-/// Their clients continue meanwhile.
-///
-/// PAUSE ends such a login, and PgBouncer counts it as failed. After the resume it then rejects new queries of that pool
-/// until another login has worked, and it tries that only after `server_login_retry`.
-pub(super) async fn logins_end(
-    session: &Session,
-    meant: impl Fn(&Pool) -> bool,
-    end: Instant,
-) -> Result<bool, ConsoleError> {
-    while session.pools().await?.iter().any(|pool| pool.logins > 0 && meant(pool)) {
-        if left(end).is_none() {
-            return Ok(false);
-        }
-        tokio::time::sleep(LOGIN_STEP).await;
-    }
-    Ok(true)
-}
-
-impl Session {
-    /// Returns when the pools that are `meant` are not logging in to Postgres, or after half the limit of a command.
-    /// Says whether they have finished.
-    pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<bool, ConsoleError> {
-        let (end, mut quiet) = (Instant::now() + self.limit / 2, Instant::now());
-        loop {
-            if self.pools().await?.iter().any(|pool| pool.logins > 0 && meant(pool)) {
-                quiet = Instant::now() + GROWS;
-            }
-            if left(quiet.min(end)).is_none() {
-                return Ok(quiet <= end);
-            }
-            tokio::time::sleep(LOGIN_STEP).await;
-        }
-    }
 }
 
 /// The error if clients are still at work when the time is over.

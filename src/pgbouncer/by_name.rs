@@ -10,7 +10,8 @@ use futures_util::future::{OptionFuture, join, join_all, try_join_all};
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
-    all::{LOGIN_STEP, count_logins, late, lister, logins_end},
+    all::{count_logins, late, lister},
+    lull::LOGIN_STEP,
     shown::{Pool, ShownDatabase},
 };
 use pgcm_system::poll::Poller;
@@ -97,7 +98,7 @@ async fn pause_some(
     let (askers, lister) = (askers?, lister.transpose()?.flatten());
     let meant = |pool: &Pool| names.contains(&pool.database);
     if let Some(logins) = logins
-        && !logins_end(&session, meant, logins.end).await?
+        && !session.logins_end(meant, logins.end).await?
     {
         return Err(late());
     }

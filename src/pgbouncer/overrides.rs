@@ -4,18 +4,14 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use futures_util::future::join_all;
-use pgcm_system::{files, poll::Poller};
+use pgcm_system::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::pgbouncer::{
-    Console, ConsoleError, LOGIN_RETRY, Session, all::LOGIN_STEP, shown::Request,
-};
+use crate::pgbouncer::{Console, ConsoleError, LOGIN_RETRY, Session};
 
 /// Seconds between two logins of a pool after a pause, if the first has failed. The template has the same.
 const QUICK_RETRY: f64 = 0.2;
-/// How long even an urgent RELOAD waits for logins with TLS.
-const HANDSHAKE: Duration = Duration::from_millis(250);
 
 /// A setting that can cause client errors around a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -115,14 +111,6 @@ impl Session {
             self.overrides.remember(&all);
         }
         answer.map(drop)
-    }
-
-    /// Waits a moment while a login with TLS is open. A RELOAD frees the settings that its handshake still needs, and PgBouncer
-    /// can then crash (1.24 to at least 1.25.2).
-    async fn await_handshakes(&self) {
-        let poller = Poller::new(HANDSHAKE, LOGIN_STEP);
-        let is_open = |all: Vec<Request>| all.iter().any(|it| it.is_login && it.has_tls);
-        while self.requests().await.is_ok_and(is_open) && poller.again().await {}
     }
 
     /// Gives `setting` this `value`, if that is safer. Then it returns the value that there was.
