@@ -33,30 +33,43 @@ pub struct ShownDatabase {
     pub min_pool_size: u64,
 }
 
-/// Returns a sentence if a database is not where it is `wanted`. There, [`UNNAMED`] stands for all databases without an
-/// entry of their own.
-pub fn difference(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Option<String> {
-    let by_name: HashMap<&str, &ShownDatabase> =
-        wanted.iter().map(|database| (database.name.as_str(), database)).collect();
+/// Those `shown` that are not where they are `wanted`, each with its entry there, if it has one. [`UNNAMED`] stands for all
+/// databases without an entry of their own.
+pub fn misplaced<'a>(
+    wanted: &'a [ShownDatabase],
+    shown: &'a [ShownDatabase],
+) -> impl Iterator<Item = (&'a ShownDatabase, Option<&'a ShownDatabase>)> {
+    let by_name: HashMap<&str, &ShownDatabase> = wanted.iter().map(|it| (&*it.name, it)).collect();
     // Several databases may have that name.
-    for database in shown.iter().filter(|database| database.name != NOT_TEXT) {
-        // A database that was removed from the files sends nobody to a wrong place.
-        let name = database.name.as_str();
-        let Some(wanted) = by_name.get(name).or_else(|| by_name.get(UNNAMED)) else { continue };
-        if !database.is_beside(wanted) {
-            let at = |database: &ShownDatabase| {
-                format!("{}:{}", database.host.as_deref().unwrap_or("a Unix socket"), database.port)
-            };
-            return Some(format!(
-                "it has database {name} at {}, not at {}",
-                at(database),
-                at(wanted)
-            ));
-        }
+    shown.iter().filter(|it| it.name != NOT_TEXT).filter_map(move |database| {
+        let entry = by_name.get(&*database.name).or_else(|| by_name.get(UNNAMED)).copied();
+        entry.is_none_or(|it| !it.is_beside(database)).then_some((database, entry))
+    })
+}
+
+/// Returns a sentence if a database is missing or [`misplaced`].
+pub fn difference(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Option<String> {
+    // A database that was removed from the files sends nobody to a wrong place.
+    if let Some((database, entry)) =
+        misplaced(wanted, shown).find_map(|(it, entry)| Some((it, entry?)))
+    {
+        let at = |it: &ShownDatabase| {
+            format!("{}:{}", it.host.as_deref().unwrap_or("a Unix socket"), it.port)
+        };
+        return Some(format!(
+            "it has database {} at {}, not at {}",
+            database.name,
+            at(database),
+            at(entry)
+        ));
     }
     let known: HashSet<&str> = shown.iter().map(|database| database.name.as_str()).collect();
     let is_named = |name: &str| name != UNNAMED && !name.contains(NOT_TEXT);
-    let missing = by_name.keys().filter(|&&name| is_named(name) && !known.contains(name)).min();
+    let missing = wanted
+        .iter()
+        .map(|it| &*it.name)
+        .filter(|&name| is_named(name) && !known.contains(name))
+        .min();
     missing.map(|name| format!("it does not know database {name}"))
 }
 

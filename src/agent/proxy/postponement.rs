@@ -5,11 +5,11 @@
 //! failover.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     time::{Duration, Instant},
 };
 
-use crate::pgbouncer::shown::{Request, ShownDatabase, UNNAMED};
+use crate::pgbouncer::shown::{Request, ShownDatabase, misplaced};
 
 /// No RELOAD waits longer.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -21,22 +21,18 @@ const STUCK: Duration = Duration::from_secs(3);
 /// What a RELOAD is known to do. The default is for files that cannot be tested.
 #[derive(Default)]
 pub(super) struct Effect {
-    /// The databases that get another place. It ends their logins in any case.
+    /// The databases that get another place, or are removed. It ends their logins in any case.
     pub(super) moving: HashSet<String>,
     /// Whether each server of those still has a database afterwards.
     keeps_servers: bool,
 }
 
 impl Effect {
-    pub(super) fn of(wanted: &[ShownDatabase], mut shown: Vec<ShownDatabase>) -> Self {
-        let by_name: HashMap<&str, &ShownDatabase> =
-            wanted.iter().map(|it| (&*it.name, it)).collect();
-        shown.retain(|it| {
-            by_name.get(&*it.name).or(by_name.get(UNNAMED)).is_some_and(|then| !then.is_beside(it))
-        });
+    pub(super) fn of(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Self {
+        let moving = Vec::from_iter(misplaced(wanted, shown).map(|(it, _)| it));
         let kept: HashSet<_> = wanted.iter().flat_map(servers).collect();
-        let keeps_servers = shown.iter().flat_map(servers).all(|it| kept.contains(&it));
-        Self { moving: shown.into_iter().map(|it| it.name).collect(), keeps_servers }
+        let keeps_servers = moving.iter().copied().flat_map(servers).all(|it| kept.contains(&it));
+        Self { moving: moving.iter().map(|it| it.name.clone()).collect(), keeps_servers }
     }
 }
 
@@ -73,11 +69,17 @@ impl Postponement {
         let is_stuck = now - self.changed_at >= STUCK;
         now - self.begun < limit && self.logins.iter().any(|it| it.has_tls || !is_stuck)
     }
+
+    /// Whether other databases were logging in at the last look.
+    pub(super) fn has_logins(&self) -> bool {
+        !self.logins.is_empty()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pgbouncer::shown::UNNAMED;
 
     fn databases(name: &str, readers: &str) -> Vec<ShownDatabase> {
         Vec::from([("app", "a"), (name, readers)].map(|(name, host)| ShownDatabase {
@@ -92,7 +94,7 @@ mod tests {
 
     /// The readers use the entry `*`, and the primary is `a`.
     fn readers_move(from: &str, to: &str) -> Effect {
-        Effect::of(&databases(UNNAMED, to), databases("reports", from))
+        Effect::of(&databases(UNNAMED, to), &databases("reports", from))
     }
 
     /// The second at which the RELOAD is sent, if in each second `database` has a login with this `mark`.
@@ -127,6 +129,12 @@ mod tests {
         assert_eq!(sent_at(effect, ("app", false), |_| Some(0)), Some(3));
         assert_eq!(sent_at(effect, ("app", true), |_| Some(0)), Some(30));
         assert_eq!(sent_at(effect, ("reports", true), Some), Some(0));
+    }
+
+    #[test]
+    fn the_logins_of_a_database_do_not_delay_its_removal() {
+        let shown = databases("reports", "a");
+        assert_eq!(sent_at(&Effect::of(&shown[..1], &shown), ("reports", true), Some), Some(0));
     }
 
     #[test]

@@ -257,7 +257,7 @@ impl Process {
         let mut may_end_one = self.pending == Change::Primary;
         if !may_end_one {
             let effect = match files {
-                FileState::Good(wanted) => Effect::of(wanted, session.databases().await?),
+                FileState::Good(wanted) => Effect::of(wanted, &session.databases().await?),
                 _ => Effect::default(),
             };
             if self.postpones(session, &effect).await? {
@@ -271,11 +271,11 @@ impl Process {
                 return Ok(false);
             }
         }
+        may_end_one |= self.postponement.take().is_some_and(|it| it.has_logins());
         if let Some(pauser) = self.pauser.as_ref().filter(|_| may_end_one) {
             // The RELOAD is needed also if this fails.
             let _ = pauser.before_ending_login(session).await;
         }
-        self.postponement = None;
         Ok(true)
     }
 
@@ -285,7 +285,8 @@ impl Process {
         session: &Session,
         effect: &Effect,
     ) -> Result<bool, ConsoleError> {
-        if !self.has_primary {
+        if !self.has_primary || !session.may_use_tls().await? {
+            self.postponement = None;
             return Ok(false);
         }
         let (requests, now) = (session.requests().await?, Instant::now());

@@ -131,9 +131,9 @@ async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_
     reads_from(&world, TWO).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
-    let (mut world, server) = (world(POLL).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+/// A proxy whose PgBouncer is in a TLS handshake until the stream is dropped.
+async fn world_in_handshake() -> (World, TcpStream) {
+    let (world, server) = (world(POLL).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let port = server.local_addr().unwrap().port();
     let own = "server_tls_sslmode = require\nserver_connect_timeout = 3600";
     let rest = settings(world.pgbouncer.dir(), world.pgbouncer.port, own);
@@ -144,18 +144,38 @@ async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
         &format!("{DATABASES}app_ro = host={READERS}\n{other}\n{rest}"),
     );
     reads_from(&world, "127.0.0.1").await;
-    let client = tokio::spawn(connect(world.pgbouncer.port, "other"));
+    tokio::spawn(connect(world.pgbouncer.port, "other"));
     let mut login = ends("PgBouncer connects", server.accept()).await.unwrap().0;
     ends("it asks for TLS", login.read_u64()).await.unwrap();
     login.write_u8(b'S').await.unwrap();
     ends("its handshake begins", login.read_u8()).await.unwrap();
+    (world, login)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_urgent_reload_gives_a_tls_handshake_a_moment_but_does_not_need_its_end() {
+    let (world, _login) = world_in_handshake().await;
+    let session = world.pgbouncer.session().await;
+    let mut reload = std::pin::pin!(session.reload());
+    tokio::select! {
+        biased;
+        () = tokio::time::sleep(Duration::from_millis(200)) => {}
+        answer = &mut reload => panic!("it did not wait: {answer:?}"),
+    }
+    ends("PgBouncer reloads", reload).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
+    let (mut world, login) = world_in_handshake().await;
     let reloads = world.reload_count();
     publish_readers(&world.etcd, &["pg02"], 0).await;
     // Waiting for something not to happen.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    world.until("the proxy is healthy meanwhile", |state| state.proven).await;
+    world
+        .until("the proxy is healthy meanwhile", |state| state.proven && state.is_reload_postponed)
+        .await;
     assert_eq!(world.reload_count(), reloads);
-    client.abort();
-    drop((server, login));
+    drop(login);
     reads_from(&world, TWO).await;
 }
