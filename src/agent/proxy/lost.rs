@@ -1,4 +1,4 @@
-//! Frees clients that wait for an old primary, or for a dead standby that has left their pool.
+//! Frees clients that wait for an old primary, or for a dead or frozen standby that has left their pool.
 //!
 //! PgBouncer lets them wait for as long as TCP does: 15 minutes, hours, or forever if only Postgres hangs. Meanwhile
 //! they take places in the pool that the clients of the new server need.
@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MEMORY: Duration = Duration::from_secs(30);
 /// A server other than the primary counts as lost once its machine has been silent for this long.
 const SILENCE: Duration = Duration::from_secs(3);
+/// The same if only its Postgres does not answer. An overloaded one may still finish a long report.
+const FREEZE: Duration = Duration::from_secs(10);
 /// A server that has answered is not probed again for this long, because each probe costs Postgres a process.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -55,6 +57,17 @@ struct Suspects {
 enum Probed {
     AnsweredAt(Instant),
     SilentSince(Instant),
+    FrozenSince(Instant),
+}
+
+impl Probed {
+    fn is_lost(self) -> bool {
+        match self {
+            Self::AnsweredAt(_) => false,
+            Self::SilentSince(at) => at.elapsed() >= SILENCE,
+            Self::FrozenSince(at) => at.elapsed() >= FREEZE,
+        }
+    }
 }
 
 impl LostServers {
@@ -87,7 +100,13 @@ impl LostServers {
         let in_use: BTreeSet<SocketAddr> =
             answers.iter().flatten().flatten().map(|(server, _)| *server).collect();
         let is_seen = answers.iter().all(Result::is_ok);
-        let lost = suspects.lost(&in_use).await;
+        let (mut proxy, primary) = (self.proxy.clone(), suspects.primary);
+        let lost = tokio::select! {
+            biased;
+            lost = suspects.lost(&in_use) => lost,
+            // A probe takes seconds, and the clients of an old primary come first.
+            Ok(_) = proxy.wait_for(|it| it.address.is_some() && it.address != primary) => return true,
+        };
         let mut freed = 0;
         for (console, clients) in self.consoles.iter().zip(&answers) {
             let waiting = clients.iter().flatten().filter(|(server, _)| lost.contains(server));
@@ -117,8 +136,8 @@ impl Suspects {
         self.old_primaries.retain(|address, _| Some(*address) != new);
     }
 
-    /// The servers `in_use` that are an old primary, or else those that are silent. Clients of an old primary wait for
-    /// no probe.
+    /// The servers `in_use` that are an old primary, or else those that do not answer. Clients of an old primary
+    /// wait for no probe.
     async fn lost(&mut self, in_use: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
         let replaced = in_use.iter().filter(|it| self.old_primaries.contains_key(&it.ip()));
         let replaced: BTreeSet<SocketAddr> = replaced.copied().collect();
@@ -126,23 +145,31 @@ impl Suspects {
             return replaced;
         }
         let others = in_use.iter().filter(|it| Some(it.ip()) != self.primary);
-        let probes = others
-            .map(async |server| (*server, probed(*server, self.others.get(server).copied()).await));
+        let probes = others.map(async |server| (*server, self.probed(*server).await));
         self.others = join_all(probes).await.into_iter().collect();
-        let is_lost =
-            |it: &Probed| matches!(it, Probed::SilentSince(at) if at.elapsed() >= SILENCE);
-        self.others.iter().filter(|(_, it)| is_lost(it)).map(|(server, _)| *server).collect()
+        self.others.iter().filter(|(_, it)| it.is_lost()).map(|(server, _)| *server).collect()
     }
-}
 
-/// Probes `server` if that is due. `before` is what earlier probes have found.
-async fn probed(server: SocketAddr, before: Option<Probed>) -> Probed {
-    let begun = Instant::now();
-    match before {
-        Some(recent @ Probed::AnsweredAt(at)) if at.elapsed() < PROBE_INTERVAL => recent,
-        _ if !probe::is_silent(server).await => Probed::AnsweredAt(begun),
-        Some(silent @ Probed::SilentSince(_)) => silent,
-        _ => Probed::SilentSince(begun),
+    /// Probes `server` if that is due.
+    async fn probed(&self, server: SocketAddr) -> Probed {
+        let (begun, before) = (Instant::now(), self.others.get(&server).copied());
+        if let Some(recent @ Probed::AnsweredAt(at)) = before
+            && at.elapsed() < PROBE_INTERVAL
+        {
+            recent
+        } else if probe::is_silent(server).await {
+            before
+                .filter(|it| matches!(it, Probed::SilentSince(_)))
+                .unwrap_or(Probed::SilentSince(begun))
+        } else if let Some(primary) = self.primary
+            && probe::is_frozen(server, (primary, server.port()).into()).await
+        {
+            before
+                .filter(|it| matches!(it, Probed::FrozenSince(_)))
+                .unwrap_or(Probed::FrozenSince(begun))
+        } else {
+            Probed::AnsweredAt(begun)
+        }
     }
 }
 

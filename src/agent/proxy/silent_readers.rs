@@ -130,11 +130,12 @@ impl Look {
                 // If the primary is silent too, this machine's own network may have a gap. That can end at any moment,
                 // so the standby is asked once more.
                 !probe::is_silent(primary).await && probe::is_silent(server).await
-            } else {
+            } else if stalled.contains(&server) {
                 // Slow DNS would delay the logins of all servers.
-                stalled.contains(&server)
-                    && probe::is_there(primary).await
-                    && probe::hangs(server).await
+                probe::is_there(primary).await && probe::hangs(server).await
+            } else {
+                // A full pool makes no login.
+                !self.is_rush && probe::is_frozen(server, primary).await
             };
             is_lost.then_some(server)
         });
@@ -178,12 +179,14 @@ impl Ages {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpListener;
+
     use super::*;
 
-    /// Those of ten looks after which something `is_so`. Each look shows two requests with these `marks`.
+    /// Those of 20 looks after which something `is_so`. Each look shows two requests with these `marks`.
     fn looks(is_login: bool, marks: fn(u32) -> [u32; 2], is_so: fn(&Ages) -> bool) -> Vec<u32> {
         let (server, mut ages) = (([10, 0, 0, 2], 5432).into(), Ages::default());
-        Vec::from_iter((0..10).filter(|&look| {
+        Vec::from_iter((0..20).filter(|&look| {
             ages.see(&marks(look).map(|it| Request {
                 server,
                 mark: it.to_string(),
@@ -199,11 +202,31 @@ mod tests {
     fn short_queries_cause_no_probe_and_a_long_one_few() {
         let is_probed = |ages: &Ages| ages.suspects().chain(ages.stalled()).count() > 0;
         assert_eq!(looks(false, |look| [look; 2], is_probed), [0_u32; 0]);
-        assert_eq!(looks(false, |look| [99, look], is_probed), [1, 2, 4, 8]);
+        assert_eq!(looks(false, |look| [99, look], is_probed), [1, 2, 4, 8, 16]);
     }
 
     #[test]
     fn a_slow_login_is_no_sign_of_a_hang_while_others_end() {
-        assert_eq!(looks(true, |look| [99, look.min(5)], |it| it.stalled().count() > 0), [7, 8, 9]);
+        assert_eq!(
+            looks(true, |look| [99, look.min(15)], |it| it.stalled().count() > 0),
+            [17, 18, 19]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_standby_that_is_slow_in_the_rush_after_a_move_keeps_its_readers() {
+        let standby = TcpListener::bind("127.0.0.2:0").await.expect("a port");
+        let server = standby.local_addr().expect("bound");
+        let address = IpAddr::from([127, 0, 0, 3]);
+        let primary = TcpListener::bind((address, server.port())).await.expect("the same port");
+        tokio::spawn(async move { while primary.accept().await.is_ok() {} });
+        let (mark, database) = Default::default();
+        let query = Request { server, mark, database, is_login: false, has_tls: false };
+        let ages = Ages { requests: HashMap::from([(query, 1)]), ..Ages::default() };
+        for is_rush in [true, false] {
+            let (primary, readers) = (Some(address), BTreeSet::from([server.ip()]));
+            let look = Look { primary, readers, is_rush, ..Look::default() };
+            assert_eq!(look.silent_among(&ages, &BTreeSet::new()).await.is_empty(), is_rush);
+        }
     }
 }

@@ -7,7 +7,7 @@ use pgcm::{
 use prometheus::IntCounter;
 use tokio::{
     io::copy_bidirectional,
-    net::{TcpSocket, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
 };
 
 use super::*;
@@ -87,11 +87,21 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
 /// A standby that has left the pool of readers may still answer them. One whose machine is silent never will.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_silent() {
+    only_the_reader_of_the_lost_standby_is_disconnected(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_of_a_former_standby_are_disconnected_if_its_postgres_is_frozen() {
+    only_the_reader_of_the_lost_standby_is_disconnected(1000).await;
+}
+
+/// The lost standby accepts one connection. Its kernel answers others until this `queue` is full.
+async fn only_the_reader_of_the_lost_standby_is_disconnected(queue: u32) {
     let postgres = start_postgres().await;
-    // The relay accepts one connection. Once its queue is full, the kernel answers no other.
+    readers::forward(TcpListener::bind((ONE, postgres.port)).await.unwrap(), postgres.port);
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 3], postgres.port).into()).unwrap();
-    let (relay, port) = (socket.listen(1).unwrap(), postgres.port);
+    let (relay, port) = (socket.listen(queue).unwrap(), postgres.port);
     let mut world = world(POLL).await;
     let pools = |hosts: [u8; 2]| {
         let pool =
@@ -124,7 +134,7 @@ async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_sil
     world.until("both pools have moved", |state| state.writes >= 3 && state.proven).await;
     let is_possible = world.pgbouncer.is_since((1, 24)).await;
     if is_possible {
-        assert!(!ends("the reader of the silent machine is disconnected", dead).await.unwrap());
+        assert!(!ends("the reader of the lost standby is disconnected", dead).await.unwrap());
     }
     drop(holder);
     assert!(alive.await.unwrap());

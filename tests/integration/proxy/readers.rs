@@ -65,7 +65,7 @@ async fn silence(host: &str, port: u16) -> (TcpListener, TcpStream) {
 }
 
 /// Lets the Postgres at `port` answer for this `listener`.
-fn forward(listener: TcpListener, port: u16) {
+pub(super) fn forward(listener: TcpListener, port: u16) {
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
             let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, time::Duration};
 use futures_util::future::select_ok;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     time::{sleep, timeout},
 };
@@ -74,6 +74,20 @@ pub(in crate::agent::proxy) async fn hangs(server: SocketAddr) -> bool {
     accepts_within(server, HANG).await == Ok(Answer::Late)
 }
 
+/// Whether the Postgres at `server` does not even close a connection that its client has left, though the `primary` does.
+/// Unlike a login, that leaves no error in the log of a server that only runs a long query.
+pub(in crate::agent::proxy) async fn is_frozen(server: SocketAddr, primary: SocketAddr) -> bool {
+    // Slow DNS would delay all servers.
+    closes(server).await == Some(false) && closes(primary).await == Some(true)
+}
+
+/// Whether `server` closes a connection in time on which nothing will come. `None` if there is no connection.
+async fn closes(server: SocketAddr) -> Option<bool> {
+    let mut stream = knock(server).await.ok()?;
+    stream.shutdown().await.ok()?;
+    Some(timeout(HANG, stream.read(&mut [0])).await.is_ok())
+}
+
 async fn accepts_within(server: SocketAddr, limit: Duration) -> Result<Answer, Gone> {
     let stream = knock(server).await?;
     let mut config = tokio_postgres::Config::new();
@@ -123,7 +137,7 @@ async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
 #[cfg(test)]
 mod tests {
     use pgcm_testing::ends;
-    use tokio::{io::AsyncWriteExt, net::TcpListener};
+    use tokio::net::TcpListener;
 
     use super::*;
 
