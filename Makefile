@@ -14,7 +14,7 @@ help: ## show this list
 setup: ## install what builds and tests need
 	@docker/setup
 
-test: setup ## what CI runs: 30 to 40 minutes on two processors
+test: setup ## what CI runs: about 40 minutes on two processors
 	@tests/run test
 
 test-all: setup ## everything, which takes many hours; PARTS="name …" of `tests/run --list all`
