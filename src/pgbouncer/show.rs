@@ -212,11 +212,6 @@ impl Session {
         Ok(newest(&clients).into_iter().filter_map(of_both).collect())
     }
 
-    /// Whether PgBouncer may use TLS towards Postgres.
-    pub async fn may_use_tls(&self) -> Result<bool, ConsoleError> {
-        Ok(self.settings(&["server_tls_sslmode"]).await?.iter().all(|(_, it)| it != "disable"))
-    }
-
     /// Names of all users that PgBouncer knows without asking Postgres.
     pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
         let command = "SHOW USERS";

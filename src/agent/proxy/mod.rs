@@ -171,6 +171,12 @@ impl Proxy {
         Follower::new(self.state(), Arc::clone(&self.wake))
     }
 
+    /// Postpones no RELOAD. That is for a loop that is stopped as soon as PgBouncer follows.
+    pub fn in_a_hurry(mut self) -> Self {
+        self.processes.iter_mut().for_each(|it| it.may_postpone = false);
+        self
+    }
+
     /// Renders, reloads and verifies until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
@@ -194,7 +200,7 @@ impl Proxy {
                 () = self.wake.notified() => {}
                 () = self.render_check.progress() => {}
                 () = self.login_check.progress() => self.checked_templates = None,
-                () = tokio::time::sleep(reload::POSTPONED_BY), if self.now.is_reload_postponed => {}
+                () = tokio::time::sleep(reload::POSTPONED_BY), if self.processes.iter().any(Process::is_postponed) => {}
                 () = tokio::time::sleep(self.options.poll_interval) => {}
             }
         }
@@ -373,7 +379,6 @@ impl Proxy {
         let answers = reload::follow(&mut self.processes, expected, change).await;
         self.now.address = self.address();
         self.now.reloads = self.processes.iter().map(Process::reloads).sum();
-        self.now.is_reload_postponed = self.processes.iter().any(Process::is_postponed);
         // Until PgBouncer's files are tested, its answer to a RELOAD proves nothing.
         let is_tested =
             self.processes.iter().filter_map(Process::file).all(|it| tested.contains(it));

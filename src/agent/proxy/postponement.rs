@@ -21,7 +21,7 @@ const STUCK: Duration = Duration::from_secs(3);
 /// What a RELOAD is known to do. The default is for files that cannot be tested.
 #[derive(Default)]
 pub(super) struct Effect {
-    /// The databases that get another place, or are removed. It ends their logins in any case.
+    /// The databases that get another place, or are removed. Their logins are of no use afterwards.
     pub(super) moving: HashSet<String>,
     /// Whether each server of those still has a database afterwards.
     keeps_servers: bool,

@@ -74,6 +74,7 @@ pub struct Process {
     pending: Change,
     /// Whether this PgBouncer was seen to use the present primary, and has shown no problem since.
     has_primary: bool,
+    pub(super) may_postpone: bool,
     /// The wait of the RELOAD for the `pending` change, once that has begun.
     postponement: Option<Postponement>,
     /// Whether this PgBouncer was sent a RELOAD since its start, and did not refuse the last one.
@@ -100,6 +101,7 @@ impl Process {
             file: None,
             pending: Change::Nothing,
             has_primary: false,
+            may_postpone: true,
             postponement: None,
             reloaded: false,
             not_before: None,
@@ -285,7 +287,7 @@ impl Process {
         session: &Session,
         effect: &Effect,
     ) -> Result<bool, ConsoleError> {
-        if !self.has_primary || !session.may_use_tls().await? {
+        if !self.has_primary || !self.may_postpone {
             self.postponement = None;
             return Ok(false);
         }

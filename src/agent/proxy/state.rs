@@ -64,8 +64,6 @@ pub struct ProxyState {
     pub edits: BTreeSet<PathBuf>,
     /// Whether a rendered file lacks an edit that is still being tested in its template.
     pub has_pending_edit: bool,
-    /// Whether a PgBouncer has the primary, but its RELOAD for another change waits for logins.
-    pub is_reload_postponed: bool,
     /// How often the rendered files were changed since the start.
     pub writes: u64,
     pub reloads: u64,

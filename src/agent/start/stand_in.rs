@@ -167,10 +167,9 @@ async fn follow(
     let mut proxy = render_loop(config, wiring::store(config)?, SharedGate::default(), log.clone());
     tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
     let (stop, mut state) = (CancellationToken::new(), proxy.state());
-    let running = tokio::spawn(proxy.run(stop.clone()));
-    let follows = state.wait_for(|it| {
-        it.proven && it.address == Some(address) && !it.has_pending_edit && !it.is_reload_postponed
-    });
+    let running = tokio::spawn(proxy.in_a_hurry().run(stop.clone()));
+    let follows =
+        state.wait_for(|it| it.proven && it.address == Some(address) && !it.has_pending_edit);
     let _ = timeout(FOLLOW_LIMIT, signal.run_until_cancelled(follows)).await;
     stop.cancel();
     let _ = running.await;

@@ -172,9 +172,7 @@ async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
     publish_readers(&world.etcd, &["pg02"], 0).await;
     // Waiting for something not to happen.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    world
-        .until("the proxy is healthy meanwhile", |state| state.proven && state.is_reload_postponed)
-        .await;
+    world.until("the proxy is healthy meanwhile", |state| state.proven).await;
     assert_eq!(world.reload_count(), reloads);
     drop(login);
     reads_from(&world, TWO).await;
