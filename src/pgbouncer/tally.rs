@@ -40,11 +40,6 @@ impl Tally {
         let is_reset = |name: &String| transactions.get(name) < self.transactions.get(name);
         self.unserved +=
             self.waiting.iter().filter(|it| is_reset(&it.0)).map(|it| it.1).sum::<u64>();
-        self.waiting = pools
-            .iter()
-            .filter(|it| !self.stuck.contains(&key(it)))
-            .map(|it| (it.database.clone(), it.waiting_clients))
-            .collect();
         let mut before = std::mem::take(&mut self.empty);
         for pool in pools {
             if pool.longest_wait > since + STUCK_BEFORE {
@@ -69,6 +64,11 @@ impl Tally {
             }
             self.empty.insert(key(pool), (pool.clone(), has_failed));
         }
+        self.waiting = pools
+            .iter()
+            .filter(|it| !self.stuck.contains(&key(it)))
+            .map(|it| (it.database.clone(), it.waiting_clients))
+            .collect();
         self.transactions = transactions;
     }
 
@@ -155,10 +155,12 @@ mod tests {
 
     #[test]
     fn clients_that_waited_in_a_pgbouncer_that_has_died_are_unserved() {
-        let (mut tally, waits) = (Tally::default(), pool([2, 5, 10, 1, 1]));
-        let transactions = HashMap::from([(waits.database.clone(), 90)]);
-        tally.see(&[waits], transactions, Duration::ZERO);
-        tally.see(&[], HashMap::new(), Duration::ZERO);
-        assert_eq!(tally.unserved, 5);
+        for (wait_ms, unserved) in [(10, 5), (60_000, 0)] {
+            let (mut tally, waits) = (Tally::default(), pool([2, 5, wait_ms, 1, 1]));
+            let transactions = HashMap::from([(waits.database.clone(), 90)]);
+            tally.see(&[waits], transactions, Duration::ZERO);
+            tally.see(&[], HashMap::new(), Duration::ZERO);
+            assert_eq!(tally.unserved, unserved);
+        }
     }
 }
