@@ -17,9 +17,9 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     agent::{
         pause::PauseStatus,
-        proxy::{ProxyState, outage::probe},
+        proxy::{ProxyState, outage::probe, silent_readers::RUSH},
     },
-    pgbouncer::{Console, ConsoleError, all},
+    pgbouncer::{Console, ConsoleError, all, shown::Blocker},
 };
 
 /// Time between two looks at PgBouncer's connections, while some lead to a server that their database has left.
@@ -49,6 +49,7 @@ struct Suspects {
     /// The addresses of former primaries, each with the time at which it was replaced.
     old_primaries: BTreeMap<IpAddr, Instant>,
     primary: Option<IpAddr>,
+    moved_at: Option<Instant>,
     others: BTreeMap<SocketAddr, Probed>,
 }
 
@@ -108,10 +109,11 @@ impl LostServers {
             Ok(_) = proxy.wait_for(|it| it.address.is_some() && it.address != primary) => return true,
         };
         let mut freed = 0;
-        for (console, clients) in self.consoles.iter().zip(&answers) {
-            let waiting = clients.iter().flatten().filter(|(server, _)| lost.contains(server));
+        for console in self.consoles.iter().filter(|_| !lost.is_empty()) {
+            let is_stuck =
+                |server, waited| lost.contains(&server) && waited >= suspects.least_wait(server);
             // After an error the next look finds them again.
-            freed += disconnect(console, waiting.map(|(_, id)| *id).collect()).await.unwrap_or(0);
+            freed += disconnect(console, is_stuck).await.unwrap_or(0);
         }
         if freed > 0 {
             self.freed.inc_by(freed);
@@ -132,6 +134,9 @@ impl Suspects {
     /// are dead. If only `node.address` or DNS has changed, transactions that are still running are cut off.
     fn note_primary(&mut self, new: Option<IpAddr>) {
         let old = std::mem::replace(&mut self.primary, new);
+        if old.is_some() && old != new {
+            self.moved_at = Some(Instant::now());
+        }
         self.old_primaries.extend(old.map(|old| (old, Instant::now())));
         self.old_primaries.retain(|address, _| Some(*address) != new);
     }
@@ -150,6 +155,14 @@ impl Suspects {
         self.others.iter().filter(|(_, it)| it.is_lost()).map(|(server, _)| *server).collect()
     }
 
+    /// How long a client must have waited for the lost `server`. One that takes no new connection may still serve its sessions.
+    fn least_wait(&self, server: SocketAddr) -> Duration {
+        match self.others.get(&server) {
+            Some(Probed::FrozenSince(_)) => FREEZE,
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Probes `server` if that is due.
     async fn probed(&self, server: SocketAddr) -> Probed {
         let (begun, before) = (Instant::now(), self.others.get(&server).copied());
@@ -162,6 +175,7 @@ impl Suspects {
                 .filter(|it| matches!(it, Probed::SilentSince(_)))
                 .unwrap_or(Probed::SilentSince(begun))
         } else if let Some(primary) = self.primary
+            && self.moved_at.is_none_or(|at| at.elapsed() >= RUSH)
             && probe::is_frozen(server, (primary, server.port()).into()).await
         {
             before
@@ -184,31 +198,36 @@ async fn changed(proxy: &mut watch::Receiver<ProxyState>, known: &ProxyState) ->
     }
 }
 
-/// The clients of one PgBouncer that use a server that their database has left: that server, and the client's ID.
+/// The clients of one PgBouncer that use a server that their database has left, each with that server.
 ///
-/// PgBouncer before 1.24 has no such IDs, and cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
-async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, u64)>, ConsoleError> {
+/// PgBouncer before 1.24 gives them no IDs, and cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
+async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, Blocker)>, ConsoleError> {
     let Some(session) = console.connect_if_running().await? else {
         // This PgBouncer does not run, so it has no clients.
         return Ok(Vec::new());
     };
-    let used = session.outdated().await?.into_iter();
-    Ok(used.filter_map(|(server, used)| Some((server, used.client_id?))).collect())
+    Ok(session.outdated().await?.into_iter().filter(|(_, it)| it.client_id.is_some()).collect())
 }
 
 /// Disconnects the clients of one PgBouncer that still use the `old` primary.
 pub(crate) async fn free_clients_of(console: &Console, old: IpAddr) -> Result<u64, ConsoleError> {
-    let waiting = outdated(console).await?.into_iter().filter(|(server, _)| server.ip() == old);
-    disconnect(console, waiting.map(|(_, id)| id).collect()).await
+    disconnect(console, |server, _| server.ip() == old).await
 }
 
-/// Disconnects the `clients` with these IDs, and returns their number.
-async fn disconnect(console: &Console, clients: Vec<u64>) -> Result<u64, ConsoleError> {
-    if !clients.is_empty() {
-        let session = console.connect().await?;
-        for id in &clients {
-            session.end_client(*id).await?;
+/// Disconnects each client that `is_stuck` now, by its outdated server and its wait for that. Returns their number.
+async fn disconnect(
+    console: &Console,
+    is_stuck: impl Fn(SocketAddr, Duration) -> bool,
+) -> Result<u64, ConsoleError> {
+    let Some(session) = console.connect_if_running().await? else { return Ok(0) };
+    let mut count = 0;
+    for (server, client) in session.outdated().await? {
+        if let Some(id) = client.client_id
+            && is_stuck(server, client.waited)
+        {
+            session.end_client(id).await?;
+            count += 1;
         }
     }
-    Ok(clients.len() as u64)
+    Ok(count)
 }

@@ -24,8 +24,10 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A Postgres may be hanging if none of its logins has ended in so many looks.
 const STALLED_LOOKS: u32 = 2;
+/// The most looks between two probes of a server that has an old request.
+const RAREST: u32 = 16;
 /// For this long after a move, slow logins are expected: all pools open, and those of readers open again at the standbys.
-const RUSH: Duration = Duration::from_secs(30);
+pub(super) const RUSH: Duration = Duration::from_secs(30);
 
 /// What the render loop has seen.
 #[derive(Debug, Clone, Default)]
@@ -168,7 +170,10 @@ impl Ages {
     /// The servers whose machine is to be probed. Each probe costs Postgres a process, so a long query causes them less and
     /// less often.
     fn suspects(&self) -> impl Iterator<Item = SocketAddr> {
-        self.requests.iter().filter(|(_, age)| age.is_power_of_two()).map(|(it, _)| it.server)
+        self.requests
+            .iter()
+            .filter(|(_, age)| age.is_power_of_two() || (**age > 0 && age.is_multiple_of(RAREST)))
+            .map(|(it, _)| it.server)
     }
 
     /// The servers whose Postgres may be hanging.
@@ -183,10 +188,10 @@ mod tests {
 
     use super::*;
 
-    /// Those of 20 looks after which something `is_so`. Each look shows two requests with these `marks`.
+    /// Those of 50 looks after which something `is_so`. Each look shows two requests with these `marks`.
     fn looks(is_login: bool, marks: fn(u32) -> [u32; 2], is_so: fn(&Ages) -> bool) -> Vec<u32> {
         let (server, mut ages) = (([10, 0, 0, 2], 5432).into(), Ages::default());
-        Vec::from_iter((0..20).filter(|&look| {
+        Vec::from_iter((0..50).filter(|&look| {
             ages.see(&marks(look).map(|it| Request {
                 server,
                 mark: it.to_string(),
@@ -202,31 +207,34 @@ mod tests {
     fn short_queries_cause_no_probe_and_a_long_one_few() {
         let is_probed = |ages: &Ages| ages.suspects().chain(ages.stalled()).count() > 0;
         assert_eq!(looks(false, |look| [look; 2], is_probed), [0_u32; 0]);
-        assert_eq!(looks(false, |look| [99, look], is_probed), [1, 2, 4, 8, 16]);
+        assert_eq!(looks(false, |look| [99, look], is_probed), [1, 2, 4, 8, 16, 32, 48]);
     }
 
     #[test]
     fn a_slow_login_is_no_sign_of_a_hang_while_others_end() {
         assert_eq!(
-            looks(true, |look| [99, look.min(15)], |it| it.stalled().count() > 0),
-            [17, 18, 19]
+            looks(true, |look| [99, look.min(45)], |it| it.stalled().count() > 0),
+            [47, 48, 49]
         );
     }
 
     #[tokio::test]
-    async fn a_standby_that_is_slow_in_the_rush_after_a_move_keeps_its_readers() {
+    async fn a_standby_that_is_as_slow_as_the_primary_or_in_the_rush_keeps_its_readers() {
         let standby = TcpListener::bind("127.0.0.2:0").await.expect("a port");
         let server = standby.local_addr().expect("bound");
         let address = IpAddr::from([127, 0, 0, 3]);
         let primary = TcpListener::bind((address, server.port())).await.expect("the same port");
-        tokio::spawn(async move { while primary.accept().await.is_ok() {} });
         let (mark, database) = Default::default();
         let query = Request { server, mark, database, is_login: false, has_tls: false };
         let ages = Ages { requests: HashMap::from([(query, 1)]), ..Ages::default() };
-        for is_rush in [true, false] {
+        let keeps = async |is_rush| {
             let (primary, readers) = (Some(address), BTreeSet::from([server.ip()]));
             let look = Look { primary, readers, is_rush, ..Look::default() };
-            assert_eq!(look.silent_among(&ages, &BTreeSet::new()).await.is_empty(), is_rush);
-        }
+            look.silent_among(&ages, &BTreeSet::new()).await.is_empty()
+        };
+        assert!(keeps(false).await);
+        tokio::spawn(async move { while primary.accept().await.is_ok() {} });
+        assert!(keeps(true).await);
+        assert!(!keeps(false).await);
     }
 }

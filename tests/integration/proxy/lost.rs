@@ -86,22 +86,22 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
 
 /// A standby that has left the pool of readers may still answer them. One whose machine is silent never will.
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_silent() {
-    only_the_reader_of_the_lost_standby_is_disconnected(1).await;
+async fn readers_of_a_former_standby_are_disconnected_if_its_machine_is_silent() {
+    only_the_reader_of_the_lost_standby_is_disconnected(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_of_a_former_standby_are_disconnected_if_its_postgres_is_frozen() {
-    only_the_reader_of_the_lost_standby_is_disconnected(1000).await;
+    only_the_reader_of_the_lost_standby_is_disconnected(true).await;
 }
 
-/// The lost standby accepts one connection. Its kernel answers others until this `queue` is full.
-async fn only_the_reader_of_the_lost_standby_is_disconnected(queue: u32) {
+/// The lost standby accepts two connections. Its kernel answers others until its queue is full.
+async fn only_the_reader_of_the_lost_standby_is_disconnected(is_frozen: bool) {
     let postgres = start_postgres().await;
     readers::forward(TcpListener::bind((ONE, postgres.port)).await.unwrap(), postgres.port);
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 3], postgres.port).into()).unwrap();
-    let (relay, port) = (socket.listen(queue).unwrap(), postgres.port);
+    let (relay, port) = (socket.listen(if is_frozen { 1000 } else { 1 }).unwrap(), postgres.port);
     let mut world = world(POLL).await;
     let pools = |hosts: [u8; 2]| {
         let pool =
@@ -117,16 +117,19 @@ async fn only_the_reader_of_the_lost_standby_is_disconnected(queue: u32) {
     tokio::spawn(lost_servers(&world, watch::channel(PauseStatus::default()).1, &freed).run());
     let holder = connect(port, "postgres").await.unwrap();
     holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
-    let forwards = async {
+    let forwards = async || {
         let (mut near, _) = relay.accept().await.unwrap();
         let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         tokio::spawn(async move { copy_bidirectional(&mut near, &mut far).await });
     };
-    let (dead, ()) = tokio::join!(waits(world.pgbouncer.port, "dead"), forwards);
+    let (working, ()) = tokio::join!(connect(world.pgbouncer.port, "dead"), forwards());
+    let working = working.unwrap();
+    working.simple_query("BEGIN").await.unwrap();
+    let (dead, ()) = tokio::join!(waits(world.pgbouncer.port, "dead"), forwards());
     let alive = waits(world.pgbouncer.port, "alive").await;
     let console = world.pgbouncer.console();
-    eventually("both wait", async || {
-        console.connect().await.unwrap().blockers().await.unwrap().len() == 2
+    eventually("all have a server", async || {
+        console.connect().await.unwrap().blockers().await.unwrap().len() == 3
     })
     .await;
 
@@ -138,5 +141,8 @@ async fn only_the_reader_of_the_lost_standby_is_disconnected(queue: u32) {
     }
     drop(holder);
     assert!(alive.await.unwrap());
-    eventually("it is counted", async || freed.get() == u64::from(is_possible)).await;
+    let expected = u64::from(is_possible) * if is_frozen { 1 } else { 2 };
+    eventually("they are counted", async || freed.get() == expected).await;
+    // A Postgres that takes no new connection may still serve a client that does not wait for it.
+    assert_eq!(working.simple_query("COMMIT").await.is_ok(), expected < 2);
 }
