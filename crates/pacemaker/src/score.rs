@@ -2,6 +2,8 @@
 
 /// Pacemaker reads this score as infinite.
 pub const INFINITY: i64 = 1_000_000;
+/// The promotion score of a primary after its first monitor. `ocf:heartbeat:pgsql` sets the same, and PAF one more.
+pub const PRIMARY: i32 = 1000;
 
 /// Reads a score. `None` if it is neither a number nor infinite.
 pub fn parse(text: &str) -> Option<i64> {

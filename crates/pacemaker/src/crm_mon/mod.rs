@@ -207,6 +207,10 @@ impl PacemakerView {
         let own = self.node(promoted).and_then(of);
         let rival = |node: &&Node| node.online && node.name != promoted && of(node) >= own;
         match self.nodes.iter().filter(|node| of(node).is_some()).find(rival) {
+            // While the old primary's controller restarts, its score is missing from the CIB. It comes back.
+            None if own.is_some_and(|it| (0..i64::from(score::PRIMARY)).contains(&it)) => {
+                RoleAfterRemoval::Promoting { node: promoted.to_owned() }
+            }
             None => RoleAfterRemoval::Stays,
             Some(rival) => RoleAfterRemoval::Leaves {
                 promoted: promoted.to_owned(),

@@ -61,6 +61,17 @@ fn without_its_constraint_the_role_leaves_for_a_node_online_of_as_high_a_score()
 }
 
 #[test]
+fn a_primary_with_the_score_of_a_standby_needs_its_constraint_although_no_rival_shows() {
+    for (name, mut view) in views("healthy") {
+        let node = view.promoted()[0].to_owned();
+        view.nodes.iter_mut().for_each(|it| it.attributes.clear());
+        let own = view.nodes.iter_mut().find(|it| it.name == node).unwrap();
+        own.attributes.insert("master-Postgresql".to_owned(), "100".to_owned());
+        assert_eq!(view.without_constraint(), RoleAfterRemoval::Promoting { node }, "{name}");
+    }
+}
+
+#[test]
 fn a_healthy_cluster_is_read_in_full() {
     for (name, view) in views("healthy").into_iter().chain(views("legacy")) {
         assert!(view.quorum && view.fencing && !view.maintenance, "{name}");

@@ -66,7 +66,7 @@ impl Score {
     /// Pacemaker's infinity.
     const INFINITE: i32 = 1_000_000;
 
-    pub(crate) const PRIMARY: Self = Self(1000);
+    pub(crate) const PRIMARY: Self = Self(pgcm_pacemaker::score::PRIMARY);
     pub(crate) const SYNC: Self = Self(100);
     /// Another standby has more WAL, and this one could not get it.
     pub(crate) const BEHIND: Self = Self(10);
