@@ -98,11 +98,6 @@ impl Context {
         !self.readers.is_empty()
     }
 
-    /// The addresses of the standbys that clients may read from.
-    pub(super) fn readers(&self) -> impl Iterator<Item = IpAddr> {
-        self.readers.iter().filter_map(|it| it.address)
-    }
-
     /// This context without the readers whose address `is_left_out`.
     pub(super) fn without_readers(mut self, is_left_out: impl Fn(IpAddr) -> bool) -> Self {
         self.readers.retain(|it| !it.address.is_some_and(&is_left_out));

@@ -17,9 +17,9 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     agent::{
         pause::PauseStatus,
-        proxy::{ProxyState, outage::probe, silent_readers::RUSH},
+        proxy::{ProxyState, outage::probe, witness::Witness},
     },
-    pgbouncer::{Console, ConsoleError, all, shown::Blocker},
+    pgbouncer::{Console, ConsoleError, all},
 };
 
 /// Time between two looks at PgBouncer's connections, while some lead to a server that their database has left.
@@ -49,7 +49,6 @@ struct Suspects {
     /// The addresses of former primaries, each with the time at which it was replaced.
     old_primaries: BTreeMap<IpAddr, Instant>,
     primary: Option<IpAddr>,
-    moved_at: Option<Instant>,
     others: BTreeMap<SocketAddr, Probed>,
 }
 
@@ -62,11 +61,12 @@ enum Probed {
 }
 
 impl Probed {
-    fn is_lost(self) -> bool {
+    /// A standby that `keeps_up` with the primary is not frozen. With `log_hostname`, slow DNS delays only its new connections.
+    fn is_lost(self, keeps_up: bool) -> bool {
         match self {
             Self::AnsweredAt(_) => false,
             Self::SilentSince(at) => at.elapsed() >= SILENCE,
-            Self::FrozenSince(at) => at.elapsed() >= FREEZE,
+            Self::FrozenSince(at) => at.elapsed() >= FREEZE && !keeps_up,
         }
     }
 }
@@ -98,13 +98,13 @@ impl LostServers {
         suspects.old_primaries.retain(|_, since| since.elapsed() < MEMORY);
         let answers =
             all::each(&self.consoles, |console| async move { outdated(&console).await }).await;
-        let in_use: BTreeSet<SocketAddr> =
-            answers.iter().flatten().flatten().map(|(server, _)| *server).collect();
+        let in_use: BTreeSet<SocketAddr> = answers.iter().flatten().flatten().copied().collect();
         let is_seen = answers.iter().all(Result::is_ok);
         let (mut proxy, primary) = (self.proxy.clone(), suspects.primary);
+        let witness = proxy.borrow().witness.clone();
         let lost = tokio::select! {
             biased;
-            lost = suspects.lost(&in_use) => lost,
+            lost = suspects.lost(&in_use, &witness) => lost,
             // A probe takes seconds, and the clients of an old primary come first.
             Ok(_) = proxy.wait_for(|it| it.address.is_some() && it.address != primary) => return true,
         };
@@ -134,25 +134,30 @@ impl Suspects {
     /// are dead. If only `node.address` or DNS has changed, transactions that are still running are cut off.
     fn note_primary(&mut self, new: Option<IpAddr>) {
         let old = std::mem::replace(&mut self.primary, new);
-        if old.is_some() && old != new {
-            self.moved_at = Some(Instant::now());
-        }
         self.old_primaries.extend(old.map(|old| (old, Instant::now())));
         self.old_primaries.retain(|address, _| Some(*address) != new);
     }
 
     /// The servers `in_use` that are an old primary, or else those that do not answer. Clients of an old primary
     /// wait for no probe.
-    async fn lost(&mut self, in_use: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
+    async fn lost(
+        &mut self,
+        in_use: &BTreeSet<SocketAddr>,
+        witness: &Witness,
+    ) -> BTreeSet<SocketAddr> {
         let replaced = in_use.iter().filter(|it| self.old_primaries.contains_key(&it.ip()));
         let replaced: BTreeSet<SocketAddr> = replaced.copied().collect();
         if !replaced.is_empty() {
             return replaced;
         }
         let others = in_use.iter().filter(|it| Some(it.ip()) != self.primary);
-        let probes = others.map(async |server| (*server, self.probed(*server).await));
+        let probes = others.map(async |server| (*server, self.probed(*server, witness).await));
         self.others = join_all(probes).await.into_iter().collect();
-        self.others.iter().filter(|(_, it)| it.is_lost()).map(|(server, _)| *server).collect()
+        let lost = self
+            .others
+            .iter()
+            .filter(|(server, it)| it.is_lost(witness.readers.contains(&server.ip())));
+        lost.map(|(server, _)| *server).collect()
     }
 
     /// How long a client must have waited for the lost `server`. One that takes no new connection may still serve its sessions.
@@ -164,7 +169,7 @@ impl Suspects {
     }
 
     /// Probes `server` if that is due.
-    async fn probed(&self, server: SocketAddr) -> Probed {
+    async fn probed(&self, server: SocketAddr, witness: &Witness) -> Probed {
         let (begun, before) = (Instant::now(), self.others.get(&server).copied());
         if let Some(recent @ Probed::AnsweredAt(at)) = before
             && at.elapsed() < PROBE_INTERVAL
@@ -174,9 +179,9 @@ impl Suspects {
             before
                 .filter(|it| matches!(it, Probed::SilentSince(_)))
                 .unwrap_or(Probed::SilentSince(begun))
-        } else if let Some(primary) = self.primary
-            && self.moved_at.is_none_or(|at| at.elapsed() >= RUSH)
-            && probe::is_frozen(server, (primary, server.port()).into()).await
+        } else if let Some(primary) = witness.like(server)
+            && !witness.is_rush()
+            && probe::is_frozen(server, primary).await
         {
             before
                 .filter(|it| matches!(it, Probed::FrozenSince(_)))
@@ -198,15 +203,16 @@ async fn changed(proxy: &mut watch::Receiver<ProxyState>, known: &ProxyState) ->
     }
 }
 
-/// The clients of one PgBouncer that use a server that their database has left, each with that server.
+/// The servers that clients of one PgBouncer still use, although their database has left them.
 ///
-/// PgBouncer before 1.24 gives them no IDs, and cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
-async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, Blocker)>, ConsoleError> {
+/// PgBouncer before 1.24 gives clients no IDs, and cannot disconnect a single one (`ARCHITECTURE.md#decisions`).
+async fn outdated(console: &Console) -> Result<Vec<SocketAddr>, ConsoleError> {
     let Some(session) = console.connect_if_running().await? else {
         // This PgBouncer does not run, so it has no clients.
         return Ok(Vec::new());
     };
-    Ok(session.outdated().await?.into_iter().filter(|(_, it)| it.client_id.is_some()).collect())
+    let used = session.outdated().await?.into_iter();
+    Ok(used.filter_map(|(server, it)| it.client_id.and(Some(server))).collect())
 }
 
 /// Disconnects the clients of one PgBouncer that still use the `old` primary.

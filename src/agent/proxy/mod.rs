@@ -30,6 +30,7 @@ mod silent_readers;
 pub mod state;
 mod supervise_web;
 pub mod template;
+pub mod witness;
 pub mod writers;
 
 use std::{
@@ -95,8 +96,6 @@ pub struct Proxy {
     /// The template texts and the possible clusters of the last render check, and its time.
     checked_templates: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
-    /// When the files last got another primary.
-    moved_at: Option<Instant>,
     /// For each template, the task that installs its file, if that has its own owner, mode or commands.
     installations: Vec<Option<Installation>>,
     processes: Vec<Process>,
@@ -123,7 +122,6 @@ impl Proxy {
             login_check: LoginCheck::default(),
             checked_templates: None,
             judgement: Judgement::default(),
-            moved_at: None,
             installations: Vec::new(),
             processes: options.consoles.iter().cloned().map(Process::new).collect(),
             options,
@@ -240,6 +238,7 @@ impl Proxy {
                     wanted.view.as_ref().is_some_and(|it| it.primary.address != wanted.address);
                 self.now.web_port = wanted.view.as_ref().and_then(|it| it.web_port);
                 self.now.leader = wanted.view.as_ref().and_then(Leader::of);
+                self.now.witness.see(wanted.address, wanted.view.as_ref());
             }
         }
         let is_written = read.as_ref().is_none_or(|(it, _)| self.address() == Some(it.address));
@@ -256,7 +255,7 @@ impl Proxy {
             self.publish();
         }
         if self.renderer.uses(READERS) {
-            self.silent_readers.look(&self.processes, self.moved_at).await;
+            self.silent_readers.look(&self.processes, &self.now.witness).await;
         }
     }
 
@@ -345,7 +344,7 @@ impl Proxy {
             None => Change::First,
         };
         if change == Change::Primary {
-            self.moved_at = Some(Instant::now());
+            self.now.witness.moved_at = Some(Instant::now());
         }
         if !changed.is_empty() {
             self.now.writes += 1;

@@ -74,6 +74,7 @@ pub struct Process {
     pending: Change,
     /// Whether this PgBouncer was seen to use the present primary, and has shown no problem since.
     has_primary: bool,
+    /// Whether a RELOAD may wait for open logins. Not in a loop that ends as soon as PgBouncer follows.
     pub(super) may_postpone: bool,
     /// The wait of the RELOAD for the `pending` change, once that has begun.
     postponement: Option<Postponement>,

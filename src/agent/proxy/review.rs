@@ -26,7 +26,7 @@ const CLIENTS_FIRST: Duration = Duration::from_millis(500);
 impl Proxy {
     /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
     pub(super) fn check_templates(&mut self, wanted: &Desired) {
-        if self.moved_at.is_some_and(|at| at.elapsed() < CLIENTS_FIRST) {
+        if self.now.witness.moved_at.is_some_and(|at| at.elapsed() < CLIENTS_FIRST) {
             return;
         }
         let templates = &self.options.templates;

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     convert::Infallible,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,7 +16,7 @@ use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    agent::proxy::{context::Context, outage::probe, reload::Process},
+    agent::proxy::{context::Context, outage::probe, reload::Process, witness::Witness},
     pgbouncer::shown::Request,
 };
 
@@ -26,25 +26,18 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STALLED_LOOKS: u32 = 2;
 /// The most looks between two probes of a server that has an old request.
 const RAREST: u32 = 16;
-/// For this long after a move, slow logins are expected: all pools open, and those of readers open again at the standbys.
-pub(super) const RUSH: Duration = Duration::from_secs(30);
 
 /// What the render loop has seen.
 #[derive(Debug, Clone, Default)]
 struct Look {
-    primary: Option<IpAddr>,
-    /// The standbys that the primary has published for readers.
-    readers: BTreeSet<IpAddr>,
-    /// The open requests to those.
+    primary: Witness,
+    /// The open requests to its readers.
     requests: Vec<Request>,
-    is_rush: bool,
 }
 
 /// The render loop's side of the watch. The probes run in a task, so they never delay a new primary.
 #[derive(Default)]
 pub(super) struct SilentReaders {
-    /// The next look, without its requests.
-    next: Look,
     looked_at: Option<Instant>,
     looks: watch::Sender<Look>,
     silent: watch::Sender<BTreeSet<SocketAddr>>,
@@ -53,10 +46,8 @@ pub(super) struct SilentReaders {
 }
 
 impl SilentReaders {
-    /// Watches the readers of `context` from now on, and returns it without the silent ones.
+    /// Returns `context` without the silent readers.
     pub(super) fn apply(&mut self, context: Context) -> Context {
-        self.next.primary = context.primary().map(|(_, address)| address);
-        self.next.readers = context.readers().collect();
         self.applied.clone_from(&self.silent.borrow());
         context.without_readers(|address| self.applied.iter().any(|it| it.ip() == address))
     }
@@ -66,17 +57,16 @@ impl SilentReaders {
         *self.silent.borrow() != self.applied
     }
 
-    /// Asks the `processes` what they wait for, if that is due. The files last got another primary at `moved_at`.
-    pub(super) async fn look(&mut self, processes: &[Process], moved_at: Option<Instant>) {
+    /// Asks the `processes` what they wait for at the readers of this `primary`, if that is due.
+    pub(super) async fn look(&mut self, processes: &[Process], primary: &Witness) {
         if self.looked_at.is_some_and(|at| at.elapsed() < INTERVAL) {
             return;
         }
-        let is_rush = moved_at.is_some_and(|at| at.elapsed() < RUSH);
-        let mut look = Look { is_rush, ..self.next.clone() };
-        if !look.readers.is_empty() {
+        let mut look = Look { primary: primary.clone(), requests: Vec::new() };
+        if !primary.readers.is_empty() {
             let all = join_all(processes.iter().map(Process::requests)).await;
             look.requests.extend(all.into_iter().flatten().flatten());
-            look.requests.retain(|it| look.readers.contains(&it.server.ip()));
+            look.requests.retain(|it| primary.readers.contains(&it.server.ip()));
         }
         self.looks.send_replace(look);
         self.looked_at = Some(Instant::now());
@@ -120,14 +110,14 @@ impl Look {
         ages: &Ages,
         before: &BTreeSet<SocketAddr>,
     ) -> BTreeSet<SocketAddr> {
-        let stalled = BTreeSet::from_iter(ages.stalled().filter(|_| !self.is_rush));
+        let stalled = BTreeSet::from_iter(ages.stalled().filter(|_| !self.primary.is_rush()));
         let suspects = BTreeSet::from_iter(ages.suspects().chain(stalled.iter().copied()));
-        let servers = suspects.union(before).filter(|it| self.readers.contains(&it.ip()));
+        let servers = suspects.union(before).filter(|it| self.primary.readers.contains(&it.ip()));
         let probes = servers.map(async |&server| {
             if before.contains(&server) {
                 return (!probe::is_there(server).await).then_some(server);
             }
-            let primary = SocketAddr::new(self.primary?, server.port());
+            let primary = self.primary.like(server)?;
             let is_lost = if probe::is_silent(server).await {
                 // If the primary is silent too, this machine's own network may have a gap. That can end at any moment,
                 // so the standby is asked once more.
@@ -137,7 +127,7 @@ impl Look {
                 probe::is_there(primary).await && probe::hangs(server).await
             } else {
                 // A full pool makes no login.
-                !self.is_rush && probe::is_frozen(server, primary).await
+                !self.primary.is_rush() && probe::is_frozen(server, primary).await
             };
             is_lost.then_some(server)
         });
@@ -222,14 +212,18 @@ mod tests {
     async fn a_standby_that_is_as_slow_as_the_primary_or_in_the_rush_keeps_its_readers() {
         let standby = TcpListener::bind("127.0.0.2:0").await.expect("a port");
         let server = standby.local_addr().expect("bound");
-        let address = IpAddr::from([127, 0, 0, 3]);
-        let primary = TcpListener::bind((address, server.port())).await.expect("the same port");
+        let address = [127, 0, 0, 3].into();
+        let primary = TcpListener::bind(SocketAddr::new(address, server.port()))
+            .await
+            .expect("the same port");
         let (mark, database) = Default::default();
         let query = Request { server, mark, database, is_login: false, has_tls: false };
         let ages = Ages { requests: HashMap::from([(query, 1)]), ..Ages::default() };
-        let keeps = async |is_rush| {
-            let (primary, readers) = (Some(address), BTreeSet::from([server.ip()]));
-            let look = Look { primary, readers, is_rush, ..Look::default() };
+        let keeps = async |is_rush: bool| {
+            let mut look = Look::default();
+            look.primary.see(address, None);
+            look.primary.readers.insert(server.ip());
+            look.primary.moved_at = is_rush.then(Instant::now);
             look.silent_among(&ages, &BTreeSet::new()).await.is_empty()
         };
         assert!(keeps(false).await);

@@ -8,7 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterView, LeaderLock};
+use crate::{
+    agent::proxy::witness::Witness,
+    model::{ClusterView, LeaderLock},
+};
 
 /// A primary whose cluster manager must keep renewing a leader lock, as Patroni does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +43,7 @@ pub struct ProxyState {
     pub web_port: Option<u16>,
     /// The primary that the files were last rendered for, if its cluster manager has a leader lock.
     pub leader: Option<Leader>,
+    pub witness: Witness,
     /// The system identifier of the cluster that the files were rendered for. Empty until it is known.
     pub cluster: String,
     /// Every PgBouncer process followed the files when last checked.

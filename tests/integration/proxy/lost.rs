@@ -133,8 +133,18 @@ async fn only_the_reader_of_the_lost_standby_is_disconnected(is_frozen: bool) {
     })
     .await;
 
+    let publish = async |etcd: &Store, readers: &[&str]| {
+        readers::publish_standbys(etcd, &[("pg02", "127.0.0.3")], readers, 0).await;
+    };
+    publish(&world.etcd, &["pg02"]).await;
     write_template(&world.pgbouncer, &pools([1, 1]));
     world.until("both pools have moved", |state| state.writes >= 3 && state.proven).await;
+    if is_frozen {
+        // The time in which it would count as frozen.
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        assert!(!dead.is_finished(), "the standby keeps up with the primary");
+        publish(&world.etcd, &[]).await;
+    }
     let is_possible = world.pgbouncer.is_since((1, 24)).await;
     if is_possible {
         assert!(!ends("the reader of the lost standby is disconnected", dead).await.unwrap());

@@ -12,12 +12,23 @@ use crate::support::stage::standby;
 
 /// Publishes a cluster with the primary [`ONE`] and two standbys, of which `readers` are fit for reading.
 async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) {
-    let at = |(name, address): (&str, &str)| Standby {
+    let standbys = [("pg02", "127.0.0.12"), ("pg03", "127.0.0.13")];
+    publish_standbys(etcd, &standbys, readers, replay_lag_bytes).await;
+}
+
+/// The same with other `standbys`, each a name and an address.
+pub(super) async fn publish_standbys(
+    etcd: &Store,
+    standbys: &[(&str, &str)],
+    readers: &[&str],
+    replay_lag_bytes: u64,
+) {
+    let at = |&(name, address): &(&str, &str)| Standby {
         address: address.parse().ok(),
         replay_lag_bytes,
         ..standby(name, "async")
     };
-    let standbys = [("pg02", "127.0.0.12"), ("pg03", "127.0.0.13")].map(at).to_vec();
+    let standbys = standbys.iter().map(at).collect();
     let primary = Primary { name: "pg01".to_owned(), address: ONE.parse().unwrap(), timeline: 1 };
     let readers = readers.iter().map(|&name| name.to_owned()).collect();
     let view = ClusterView { readers, ..ClusterView::new(primary, standbys) };
