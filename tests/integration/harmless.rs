@@ -18,6 +18,9 @@ use support::{
 
 use crate::logins::{admit, findings, publish};
 
+/// The registration of the primary's supervise. Its HTTP port does not answer, as behind a firewall.
+const SUPERVISE: &str = "/agents/pg01/supervise";
+
 struct Site {
     proxy: Daemon,
     pgbouncer: Pgbouncer,
@@ -37,6 +40,7 @@ impl Site {
     async fn with(extra: &str, of_proxy: &str) -> Self {
         let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
         publish(&etcd, &postgres, &postgres).await;
+        put(&etcd.client(), SUPERVISE, "{}").await;
         let pgbouncer = start_unrouted(extra).await;
         let place = format!("host={{{{.Host}}}} port={}", postgres.port);
         let own = settings(pgbouncer.dir(), pgbouncer.port, extra);
@@ -204,12 +208,16 @@ async fn without_supervise_clients_use_the_floating_address_until_a_newer_primar
     let site = Site::with("", "floating-address = \"127.0.0.2\"").await;
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     client.simple_query("BEGIN").await.expect("begun");
+    // Time in which the detour would begin.
+    tokio::time::sleep(std::time::Duration::from_secs(7)).await;
+    assert!(!site.file().contains("host=127.0.0.2"), "supervise is still registered");
+    let etcd = site.etcd.client();
+    etcd.remove(SUPERVISE).await.expect("removed");
     site.has("host=127.0.0.2").await;
     site.proxy.answers("/health", 503, "uses the floating address").await;
     // Time in which the clients of an old primary would be disconnected.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     client.simple_query("COMMIT").await.expect("the transaction has survived");
-    let etcd = site.etcd.client();
     let view = etcd.get("/cluster").await.expect("read").expect("there").value;
     put(&etcd, "/cluster", &view.replace("\"timeline\":1", "\"timeline\":2")).await;
     eventually("the detour ends", async || site.proxy.log().contains("proxy.nodes.end")).await;

@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The floating address is used after this long without a primary. A restart of supervise takes less.
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
+/// A supervise that has answered this recently is not behind a firewall. If it was killed, its registration outlives it.
+const REACHED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Asks the nodes which of them is the primary.
 pub struct Finder {
@@ -63,16 +65,20 @@ impl Finder {
     /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
     pub async fn run(self, link: Link) {
         let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
+        let mut reached: Option<Instant> = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(view) = link.followed.borrow().clone() else { continue };
             let is_silent = !self.is_confirmed(&view).await;
-            let is_supervised = *link.is_supervised.borrow();
+            let is_supervised = *link.is_supervised.borrow()
+                && reached.is_none_or(|at| at.elapsed() > REACHED_WITHIN);
             if !is_silent {
+                reached = Some(Instant::now());
                 link.detour.send_if_modified(|it| it.take().is_some());
             }
             // The silence of a former primary says nothing about this one.
             let is_new = asked.replace(view.primary.clone()).is_some_and(|it| it != view.primary);
+            reached = reached.filter(|_| !(is_new && is_silent));
             if !is_silent || is_new || is_supervised && self.is_behind_firewall(&view).await {
                 confirmed = Instant::now();
             }

@@ -70,9 +70,12 @@ use crate::{
             state::{Leader, Part},
         },
     },
-    model::{AGENTS, CLUSTER, ClusterView, MASTER, rollout::Stage},
+    model::{CLUSTER, ClusterView, MASTER, rollout::Stage},
     pgbouncer::{Console, files::Files},
-    store::{Store, upgrade::Stored},
+    store::{
+        Store,
+        upgrade::{KEYS, Stored},
+    },
 };
 
 pub use crate::agent::proxy::state::ProxyState;
@@ -270,14 +273,17 @@ impl Proxy {
 
     /// What to render according to etcd, and what is followed afterwards; `None` if etcd gives no usable answer.
     async fn read(&mut self) -> Option<(Desired, Followed)> {
-        let Stored { snapshot, upgrade, passive, rollout, .. } = match self.store.upgrade().await {
-            Ok(stored) => stored,
-            Err(error) => {
-                self.note(Part::Etcd, Some(chain(&error).to_string()));
-                self.routing.link.is_supervised.send_replace(false);
-                return None;
-            }
-        };
+        let supervise = self.routing.supervise_key();
+        let keys = Vec::from_iter(KEYS.into_iter().chain(supervise.as_deref()));
+        let Stored { snapshot, upgrade, passive, rollout, .. } =
+            match self.store.get_all(&keys).await {
+                Ok(snapshot) => Stored::of(snapshot),
+                Err(error) => {
+                    self.note(Part::Etcd, Some(chain(&error).to_string()));
+                    self.routing.link.is_supervised.send_replace(false);
+                    return None;
+                }
+            };
         self.note(Part::Etcd, None);
         self.now.read_unix_ms = clock::unix_ms();
         self.gate.observe_lock(&snapshot);
@@ -297,8 +303,6 @@ impl Proxy {
             .inspect_err(|why| self.note(Part::Value, Some(why.to_string())))
             .ok()?;
         wanted.view.iter_mut().for_each(|view| view.usual_port = usual_port);
-        let supervise =
-            wanted.view.as_ref().map(|it| format!("{AGENTS}{}/supervise", it.primary.name));
         self.routing
             .link
             .is_supervised

@@ -21,7 +21,7 @@ use crate::{
         state::Part,
         writers::Writers,
     },
-    model::ClusterView,
+    model::{AgentKind, ClusterView, registration},
     pgbouncer::all,
 };
 
@@ -42,6 +42,14 @@ pub(super) struct Routing {
     /// The primary of the passive cluster in a major upgrade. A load balancer may ask that cluster's manager.
     pub other_primary: Option<String>,
     pub link: Link,
+}
+
+impl Routing {
+    /// The key under which the supervise of the followed primary registers.
+    pub(super) fn supervise_key(&self) -> Option<String> {
+        let followed = self.link.followed.borrow();
+        Some(registration::key(&followed.as_ref()?.primary.name, AgentKind::Supervise))
+    }
 }
 
 impl Proxy {
