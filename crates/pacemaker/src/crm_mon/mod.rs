@@ -79,6 +79,8 @@ pub enum Role {
 pub struct Instance {
     /// The node it runs on. `None` if it is stopped or about to move.
     pub node: Option<String>,
+    /// The resource agent, for example `ocf:heartbeat:pgsql`.
+    pub agent: String,
     pub role: Role,
     pub failed: bool,
     /// Pacemaker does not touch it until someone runs a cleanup.
@@ -205,10 +207,11 @@ impl PacemakerView {
         let [promoted] = self.promoted()[..] else { return RoleAfterRemoval::Nobody };
         let of = |node: &Node| promotion_score(node, &self.resource);
         let own = self.node(promoted).and_then(of);
+        let full = score::of_primary(self.instance(promoted).map_or("", |it| &it.agent));
         let rival = |node: &&Node| node.online && node.name != promoted && of(node) >= own;
         match self.nodes.iter().filter(|node| of(node).is_some()).find(rival) {
             // While the old primary's controller restarts, its score is missing from the CIB. It comes back.
-            None if own.is_some_and(|it| (0..i64::from(score::PRIMARY)).contains(&it)) => {
+            None if own.is_some_and(|it| (0..full).contains(&it)) => {
                 RoleAfterRemoval::Promoting { node: promoted.to_owned() }
             }
             None => RoleAfterRemoval::Stays,

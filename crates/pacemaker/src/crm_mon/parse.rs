@@ -169,6 +169,7 @@ fn no_such(resource: &str, known: Vec<String>) -> CrmMonError {
 fn instances(copy: &Element) -> Vec<Instance> {
     let instance = |node: Option<String>| Instance {
         node,
+        agent: copy.attribute("resource_agent").to_owned(),
         role: role(copy.attribute("role")),
         failed: copy.flag("failed"),
         blocked: copy.flag("blocked"),
