@@ -66,6 +66,11 @@ impl Bouncer {
     async fn serves(&self, host: &str) -> bool {
         match self {
             Self::Simulated(console) => {
+                assert_eq!(
+                    console.unknown(),
+                    [].into(),
+                    "teach the simulated console these commands"
+                );
                 console.databases_at(host) == DATABASES && !console.is_paused()
             }
             Self::Real(pgbouncer) => {
@@ -210,6 +215,7 @@ async fn beside_a_client<T>(port: u16, work: impl Future<Output = T>) -> (T, Vec
 /// The checks refuse a pause that PgBouncer's clients could not outlast.
 fn limits() -> OperationOptions {
     OperationOptions {
+        drain_timeout: Duration::from_secs(40),
         pause_timeout: Duration::from_secs(30),
         pause_expiry: Duration::from_secs(50),
         watch_interval: Duration::from_millis(50),
@@ -228,6 +234,10 @@ struct Times {
     whole: u64,
     /// The longest time in which the ordinary client got no answer.
     waited: u64,
+    /// The longest wait of any client, as pgcm has reported it.
+    reported: u64,
+    /// How many tries to pause were given up.
+    given_up: u64,
     /// From the beginning of that time until its throughput was back at 90 %, or else until its last answer.
     recovery: u64,
 }
@@ -282,6 +292,8 @@ fn times(report: &Report, answers: &[f64]) -> Times {
         held: report.clients_held_ms.expect("clients were held"),
         whole: report.duration_ms,
         waited: gap.length_ms as u64,
+        reported: report.clients_waited_ms.expect("every agent has reported the wait"),
+        given_up: report.tries_ms.len() as u64,
         recovery: recovery.unwrap_or(answers[answers.len() - 1] - gap.from_ms) as u64,
     }
 }
@@ -303,6 +315,7 @@ fn plan() -> (Vec<u32>, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
     let (server, etcd, cluster) = start().await;
+    cluster.drains();
     let postgres = start_postgres().await;
     let mut hosts = vec![Host::real(&server, &postgres).await];
     eventually("the real PgBouncer serves", async || serve(&cluster, &hosts).await).await;
@@ -316,7 +329,9 @@ async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
         }
         let mut all = Vec::new();
         for _ in 0..rounds {
-            all.push(move_once(&etcd, &cluster, &hosts).await);
+            let times = move_once(&etcd, &cluster, &hosts).await;
+            println!("{size} proxies: {times:?}");
+            all.push(times);
         }
         let held = median(&all, |times| times.held);
         rows.push(json!({
@@ -327,10 +342,11 @@ async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
             "resume_ms": median(&all, |times| times.resume),
             "held_ms": held,
             "waited_ms": median(&all, |times| times.waited),
+            "reported_ms": median(&all, |times| times.reported),
+            "given_up": median(&all, |times| times.given_up),
             "recovery_ms": median(&all, |times| times.recovery),
             "whole_ms": median(&all, |times| times.whole),
         }));
-        println!("{size} proxies: {all:?}");
         grown.push((size, Duration::from_millis(held)));
     }
     println!("growth: {}", Value::from(rows));

@@ -95,6 +95,8 @@ struct State {
     unprepared: String,
     /// Whether supervises know the calls that only shorten the wait.
     has_shortcuts: bool,
+    /// Whether agents take part in several tries to pause, and report about their clients.
+    drains: bool,
     /// Calls with arguments that are wrong in every test.
     surprises: Vec<String>,
 }
@@ -269,6 +271,11 @@ impl FakeCluster {
     /// From now on supervises warm their buffers and prepare twice, and a new primary demands a standby before it has one.
     pub fn has_shortcuts(&self) {
         self.lock().has_shortcuts = true;
+    }
+
+    /// From now on agents take part in several tries to pause. They have no clients.
+    pub fn drains(&self) {
+        self.lock().drains = true;
     }
 
     pub fn allow(&self) {

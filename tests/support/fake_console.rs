@@ -3,6 +3,7 @@
 //! It knows what pgcm asks, in PgBouncer 1.24's words. `tests/pgbouncer.rs` has the real one.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
@@ -30,13 +31,23 @@ struct State {
     databases: Vec<(String, String)>,
     waiting: usize,
     paused: bool,
+    settings: BTreeMap<String, String>,
+    /// The commands that it was sent, but does not know.
+    unknown: BTreeSet<String>,
 }
 
 impl FakeConsole {
     /// Listens at `socket`; RELOAD reads the section `[databases]` of `file`.
     pub fn start(socket: &Path, file: PathBuf, waiting: usize) -> Self {
         let listener = UnixListener::bind(socket).expect("a socket");
-        let state = State { file, databases: Vec::new(), waiting, paused: false };
+        let state = State {
+            file,
+            databases: Vec::new(),
+            waiting,
+            paused: false,
+            settings: own_settings(),
+            unknown: BTreeSet::new(),
+        };
         let state = Arc::new(Mutex::new(state));
         let task = tokio::spawn(serve(listener, Arc::clone(&state)));
         Self { state, task }
@@ -51,6 +62,16 @@ impl FakeConsole {
     pub fn is_paused(&self) -> bool {
         lock(&self.state).paused
     }
+
+    /// The commands that it has refused, although a real PgBouncer may know them.
+    pub fn unknown(&self) -> BTreeSet<String> {
+        lock(&self.state).unknown.clone()
+    }
+}
+
+fn own_settings() -> BTreeMap<String, String> {
+    let own = [("query_wait_timeout", "120"), ("server_login_retry", "1")];
+    own.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
 }
 
 impl Drop for FakeConsole {
@@ -109,6 +130,10 @@ async fn read_body(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
 
 fn answer(command: &str, state: &Mutex<State>) -> Vec<u8> {
     let mut state = lock(state);
+    if let Some((key, value)) = command.strip_prefix("SET ").and_then(|it| it.split_once(" = ")) {
+        state.settings.insert(key.to_owned(), value.trim_matches('\'').to_owned());
+        return done("SET");
+    }
     match command {
         "PAUSE" if state.paused => error("already suspended/paused"),
         "RESUME" if !state.paused => error("pooler is not paused/suspended, it is not paused"),
@@ -118,6 +143,7 @@ fn answer(command: &str, state: &Mutex<State>) -> Vec<u8> {
         }
         "RELOAD" => {
             state.databases = read_databases(&state.file);
+            state.settings = own_settings();
             done(command)
         }
         "SHOW STATE" => {
@@ -126,9 +152,8 @@ fn answer(command: &str, state: &Mutex<State>) -> Vec<u8> {
         }
         "SHOW VERSION" => rows(&["version"], &[vec!["PgBouncer 1.24.1".to_owned()]]),
         "SHOW CONFIG" => {
-            let pair = |key: &str, value: &str| vec![key.to_owned(), value.to_owned()];
-            let pairs = [pair("query_wait_timeout", "120"), pair("server_login_retry", "1")];
-            rows(&["key", "value"], &pairs)
+            let pairs = state.settings.iter().map(|(key, value)| vec![key.clone(), value.clone()]);
+            rows(&["key", "value"], &Vec::from_iter(pairs))
         }
         "SHOW LISTS" => {
             let lists = ["used_clients", "used_servers", "pools"]
@@ -141,18 +166,33 @@ fn answer(command: &str, state: &Mutex<State>) -> Vec<u8> {
                 [name, host, "5432", "0", "0"].map(str::to_owned).to_vec()
             }),
         ),
-        "SHOW SERVERS" => rows(&["state"], &[]),
+        "SHOW SERVERS" | "SHOW CLIENTS" | "SHOW STATS" | "SHOW USERS" => rows(&["state"], &[]),
         "SHOW POOLS" => {
             let waiting = if state.paused { state.waiting } else { 0 };
-            let share = (waiting / state.databases.len().max(1)).to_string();
+            let [share, busy] = [waiting, state.waiting - waiting]
+                .map(|it| (it / state.databases.len().max(1)).to_string());
+            let servers = if state.paused { "0" } else { "1" };
             rows(
-                &["database", "user", "cl_waiting", "sv_active", "pool_mode"],
+                &[
+                    "database",
+                    "user",
+                    "cl_waiting",
+                    "cl_active",
+                    "sv_active",
+                    "sv_idle",
+                    "pool_mode",
+                ],
                 &each(&state.databases, |(name, _)| {
-                    [name, "app", &share, "0", "transaction"].map(str::to_owned).to_vec()
+                    [name, "app", &share, &busy, "0", servers, "transaction"]
+                        .map(str::to_owned)
+                        .to_vec()
                 }),
             )
         }
-        other => error(&format!("invalid command '{other}'")),
+        other => {
+            state.unknown.insert(other.to_owned());
+            error(&format!("invalid command '{other}'"))
+        }
     }
 }
 

@@ -38,8 +38,7 @@ impl Profile {
         let [old, new] =
             ["old_primary", "new_primary"].map(|it| report[it]["name"].as_str().unwrap());
         let logged = async |node, words: &str| {
-            let script =
-                format!("grep -a '{words}' /var/log/postgresql/postgresql.log | tail -n 1");
+            let script = format!("grep -ah '{words}' /var/log/postgresql/*.log | sort | tail -n 1");
             unix_ms(&cluster.shell(node, &script).await[..23])
         };
         let moments = [

@@ -117,6 +117,14 @@ fn terminated(pid: i32) -> pb::Terminated {
     }
 }
 
+impl FakeAgent {
+    /// The empty answer to a `call` that only an agent knows which drains.
+    fn without_clients<T: Default>(&self, call: &str) -> Answer<T> {
+        let drains = self.cluster.lock().drains;
+        if drains { Ok(Response::new(T::default())) } else { Err(Status::unimplemented(call)) }
+    }
+}
+
 #[tonic::async_trait]
 impl pb::agent_server::Agent for FakeAgent {
     async fn health(&self, _: Request<pb::HealthRequest>) -> Answer<pb::HealthResponse> {
@@ -135,7 +143,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 host: self.host.to_owned(),
                 kind: state.kinds.get(&name).cloned().unwrap_or(self.kind.to_string()),
                 pauses: true,
-                drains: false,
+                drains: state.drains,
                 written_timeline: 0,
                 written_cluster: String::new(),
                 in_recovery: false,
@@ -201,11 +209,12 @@ impl pb::agent_server::Agent for FakeAgent {
     }
 
     async fn resume(&self, request: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
-        let attempt = request.into_inner().attempt.unwrap_or_default().id;
+        let pb::ResumeRequest { attempt, round, .. } = request.into_inner();
+        let attempt = attempt.unwrap_or_default().id;
         self.answer("resume", || async {
             let mut state = self.cluster.lock();
             state.paused.remove(self.host);
-            state.resumed.insert((self.host.to_owned(), attempt));
+            state.resumed.extend((round == 0).then(|| (self.host.to_owned(), attempt)));
             Ok(pb::ResumeResponse {})
         })
         .await
@@ -220,9 +229,9 @@ impl pb::agent_server::Agent for FakeAgent {
         .await
     }
 
-    // These agents are older than these calls. The tests of the drain have real ones.
+    // By default, these agents are older than these calls. The tests of the drain have real ones.
     async fn activity(&self, _: Request<pb::ActivityRequest>) -> Answer<pb::ActivityResponse> {
-        Err(Status::unimplemented("activity"))
+        self.without_clients("activity")
     }
 
     async fn hold(&self, _: Request<pb::HoldRequest>) -> Answer<pb::HoldResponse> {
@@ -237,7 +246,7 @@ impl pb::agent_server::Agent for FakeAgent {
     }
 
     async fn served(&self, _: Request<pb::ServedRequest>) -> Answer<pb::ServedResponse> {
-        Err(Status::unimplemented("served"))
+        self.without_clients("served")
     }
 
     async fn hot_pages(&self, _: Request<pb::HotPagesRequest>) -> Answer<pb::HotPagesResponse> {
