@@ -14,12 +14,10 @@ use support::{
     pgbouncer::{Pgbouncer, settings, start_unrouted},
     postgres::{Postgres, connect, login, start_postgres, value},
     process::{Process, postgres_binary},
+    silence::silence,
 };
 
 use crate::logins::{admit, findings, publish};
-
-/// The registration of the primary's supervise. Its HTTP port does not answer, as behind a firewall.
-const SUPERVISE: &str = "/agents/pg01/supervise";
 
 struct Site {
     proxy: Daemon,
@@ -33,14 +31,14 @@ struct Site {
 impl Site {
     /// `extra` are more settings of PgBouncer.
     async fn start(extra: &str) -> Self {
-        Self::with(extra, "").await
+        Self::with(extra, "", async |_| {}).await
     }
 
-    /// `of_proxy` are more settings of the section `[proxy]`.
-    async fn with(extra: &str, of_proxy: &str) -> Self {
+    /// `of_proxy` are more settings of the section `[proxy]`. `first` runs before the proxy starts.
+    async fn with(extra: &str, of_proxy: &str, first: impl AsyncFnOnce(&EtcdServer)) -> Self {
         let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
         publish(&etcd, &postgres, &postgres).await;
-        put(&etcd.client(), SUPERVISE, "{}").await;
+        first(&etcd).await;
         let pgbouncer = start_unrouted(extra).await;
         let place = format!("host={{{{.Host}}}} port={}", postgres.port);
         let own = settings(pgbouncer.dir(), pgbouncer.port, extra);
@@ -202,22 +200,31 @@ async fn an_edit_of_the_written_file_that_cannot_work_is_kept_and_reported() {
     eventually("the warning ends", is_quiet).await;
 }
 
-/// No supervise runs here, and the Postgres answers at each address.
+/// The registered supervise is behind a firewall, and then killed. The Postgres answers at each address.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_supervise_clients_use_the_floating_address_until_a_newer_primary_is_published() {
-    let site = Site::with("", "floating-address = \"127.0.0.2\"").await;
+    let web_port = free_port();
+    let firewall = silence("127.0.0.1", web_port).await;
+    let register = async |server: &EtcdServer| {
+        let etcd = server.client();
+        let view = etcd.get("/cluster").await.expect("read").expect("there").value;
+        put(&etcd, "/cluster", &view.replacen('{', &format!("{{\"web_port\":{web_port},"), 1))
+            .await;
+        put(&etcd, "/agents/pg01/supervise", "{}").await;
+    };
+    let site = Site::with("", "floating-address = \"127.0.0.2\"", register).await;
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     client.simple_query("BEGIN").await.expect("begun");
     // Time in which the detour would begin.
-    tokio::time::sleep(std::time::Duration::from_secs(7)).await;
-    assert!(!site.file().contains("host=127.0.0.2"), "supervise is still registered");
-    let etcd = site.etcd.client();
-    etcd.remove(SUPERVISE).await.expect("removed");
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    assert!(!site.file().contains("host=127.0.0.2"), "{}", site.proxy.log());
+    drop(firewall);
     site.has("host=127.0.0.2").await;
     site.proxy.answers("/health", 503, "uses the floating address").await;
     // Time in which the clients of an old primary would be disconnected.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     client.simple_query("COMMIT").await.expect("the transaction has survived");
+    let etcd = site.etcd.client();
     let view = etcd.get("/cluster").await.expect("read").expect("there").value;
     put(&etcd, "/cluster", &view.replace("\"timeline\":1", "\"timeline\":2")).await;
     eventually("the detour ends", async || site.proxy.log().contains("proxy.nodes.end")).await;

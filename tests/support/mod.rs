@@ -14,6 +14,7 @@ pub mod pgbouncer;
 pub mod pgcm;
 pub mod postgres;
 pub mod process;
+pub mod silence;
 pub mod stage;
 pub mod switch;
 pub mod wire;

@@ -24,8 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The floating address is used after this long without a primary. A restart of supervise takes less.
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
-/// A supervise that has answered this recently is not behind a firewall. If it was killed, its registration outlives it.
-const REACHED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Asks the nodes which of them is the primary.
 pub struct Finder {
@@ -65,20 +63,16 @@ impl Finder {
     /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
     pub async fn run(self, link: Link) {
         let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
-        let mut reached: Option<Instant> = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(view) = link.followed.borrow().clone() else { continue };
             let is_silent = !self.is_confirmed(&view).await;
-            let is_supervised = *link.is_supervised.borrow()
-                && reached.is_none_or(|at| at.elapsed() > REACHED_WITHIN);
+            let is_supervised = *link.is_supervised.borrow();
             if !is_silent {
-                reached = Some(Instant::now());
                 link.detour.send_if_modified(|it| it.take().is_some());
             }
             // The silence of a former primary says nothing about this one.
             let is_new = asked.replace(view.primary.clone()).is_some_and(|it| it != view.primary);
-            reached = reached.filter(|_| !(is_new && is_silent));
             if !is_silent || is_new || is_supervised && self.is_behind_firewall(&view).await {
                 confirmed = Instant::now();
             }
@@ -98,10 +92,14 @@ impl Finder {
         }
     }
 
-    /// Whether the primary's supervise gives no answer at all. That matters only if there is a floating address.
+    /// Whether packets reach the primary's Postgres, but not its supervise. That matters only if there is a floating address.
+    /// A supervise that was killed is still registered for a while, but its machine refuses the connection.
     async fn is_behind_firewall(&self, view: &ClusterView) -> bool {
-        let Some(web) = self.web(view, &view.primary) else { return true };
-        self.floating.is_some() && !web.answers().await
+        let Some(SuperviseWeb(web)) = self.web(view, &view.primary) else { return true };
+        let Some(&port) = view.ports.get(&view.primary.name) else { return false };
+        self.floating.is_some()
+            && probe::is_silent(web).await
+            && !probe::is_silent((web.ip(), port).into()).await
     }
 
     /// The floating address as a fallback, if a Postgres answers there. No primary was confirmed after `since`.

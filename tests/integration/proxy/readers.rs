@@ -4,11 +4,11 @@ use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::{TcpListener, TcpStream},
 };
 
 use super::*;
-use crate::support::stage::standby;
+use crate::support::{silence::silence, stage::standby};
 
 /// Publishes a cluster with the primary [`ONE`] and two standbys, of which `readers` are fit for reading.
 async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) {
@@ -66,13 +66,6 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
         world.until("more looks", |state| state.proven_unix_ms > begun + 500).await;
         assert_eq!(world.reload_count(), reloads, "{expected}");
     }
-}
-
-/// A machine that answers nobody: the kernel ignores new connections while the queue of a listener is full.
-async fn silence(host: &str, port: u16) -> (TcpListener, TcpStream) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(format!("{host}:{port}").parse().unwrap()).unwrap();
-    (socket.listen(0).unwrap(), TcpStream::connect((host, port)).await.unwrap())
 }
 
 /// Lets the Postgres at `port` answer for this `listener`.
