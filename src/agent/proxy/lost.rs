@@ -30,6 +30,8 @@ const MEMORY: Duration = Duration::from_secs(30);
 const SILENCE: Duration = Duration::from_secs(3);
 /// The same if only its Postgres does not answer. An overloaded one may still finish a long report.
 const FREEZE: Duration = Duration::from_secs(10);
+/// The same while it keeps up with the primary. It probably works: with `log_hostname`, slow DNS delays only new connections.
+const LONG_FREEZE: Duration = Duration::from_secs(300);
 /// A server that has answered is not probed again for this long, because each probe costs Postgres a process.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -61,12 +63,11 @@ enum Probed {
 }
 
 impl Probed {
-    /// A standby that `keeps_up` with the primary is not frozen. With `log_hostname`, slow DNS delays only its new connections.
     fn is_lost(self, keeps_up: bool) -> bool {
         match self {
             Self::AnsweredAt(_) => false,
             Self::SilentSince(at) => at.elapsed() >= SILENCE,
-            Self::FrozenSince(at) => at.elapsed() >= FREEZE && !keeps_up,
+            Self::FrozenSince(at) => at.elapsed() >= if keeps_up { LONG_FREEZE } else { FREEZE },
         }
     }
 }

@@ -177,6 +177,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::agent::proxy::desired::tests::view;
 
     /// Those of 50 looks after which something `is_so`. Each look shows two requests with these `marks`.
     fn looks(is_login: bool, marks: fn(u32) -> [u32; 2], is_so: fn(&Ages) -> bool) -> Vec<u32> {
@@ -212,16 +213,15 @@ mod tests {
     async fn a_standby_that_is_as_slow_as_the_primary_or_in_the_rush_keeps_its_readers() {
         let standby = TcpListener::bind("127.0.0.2:0").await.expect("a port");
         let server = standby.local_addr().expect("bound");
-        let address = [127, 0, 0, 3].into();
-        let primary = TcpListener::bind(SocketAddr::new(address, server.port()))
-            .await
-            .expect("the same port");
+        let primary = TcpListener::bind("127.0.0.3:0").await.expect("a port");
+        let (mut view, port) = (view("127.0.0.3"), primary.local_addr().expect("bound").port());
+        view.ports = [("pg01".to_owned(), port), ("pg02".to_owned(), server.port())].into();
         let (mark, database) = Default::default();
         let query = Request { server, mark, database, is_login: false, has_tls: false };
         let ages = Ages { requests: HashMap::from([(query, 1)]), ..Ages::default() };
         let keeps = async |is_rush: bool| {
             let mut look = Look::default();
-            look.primary.see(address, None);
+            look.primary.see(view.primary.address, Some(&view));
             look.primary.readers.insert(server.ip());
             look.primary.moved_at = is_rush.then(Instant::now);
             look.silent_among(&ages, &BTreeSet::new()).await.is_empty()

@@ -118,7 +118,7 @@ fn terminated(pid: i32) -> pb::Terminated {
 }
 
 impl FakeAgent {
-    /// The empty answer to a `call` that only an agent knows which drains.
+    /// The empty answer to a `call` that only a draining agent knows.
     fn without_clients<T: Default>(&self, call: &str) -> Answer<T> {
         let drains = self.cluster.lock().drains;
         if drains { Ok(Response::new(T::default())) } else { Err(Status::unimplemented(call)) }
