@@ -5,9 +5,13 @@ pub const INFINITY: i64 = 1_000_000;
 /// The promotion score of a primary after its first monitor. `ocf:heartbeat:pgsql` sets the same.
 pub const PRIMARY: i32 = 1000;
 
-/// The score that the resource `agent` gives its primary. PAF gives [`PRIMARY`] to its best standby.
-pub(crate) fn of_primary(agent: &str) -> i64 {
-    i64::from(PRIMARY) + i64::from(agent.ends_with(":pgsqlms"))
+/// The score that the resource `agent` gives its primary, if that is known. PAF gives [`PRIMARY`] to its best standby.
+pub(crate) fn of_primary(agent: &str) -> Option<i64> {
+    match agent.rsplit(':').next()? {
+        "pgsql" => Some(PRIMARY.into()),
+        "pgsqlms" => Some((PRIMARY + 1).into()),
+        _ => None,
+    }
 }
 
 /// Reads a score. `None` if it is neither a number nor infinite.

@@ -143,7 +143,7 @@ fn without_request(view: &PacemakerView) -> WithoutRequest {
         RoleAfterRemoval::Stays => WithoutRequest::Stays,
         RoleAfterRemoval::Nobody => WithoutRequest::NoPrimary,
         RoleAfterRemoval::Promoting { node } => WithoutRequest::MayMove(format!(
-            "Pacemaker has not finished the promotion of {node}, and could take the role back without the constraint"
+            "Pacemaker has not finished the promotion of {node} or its first monitor, and could take the role back without the constraint"
         )),
         RoleAfterRemoval::Leaves { promoted, rival } => WithoutRequest::MayMove(format!(
             "without the constraint Pacemaker may move the primary from {promoted} to {rival}, which has the same or a \

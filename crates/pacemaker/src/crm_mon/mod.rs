@@ -79,8 +79,6 @@ pub enum Role {
 pub struct Instance {
     /// The node it runs on. `None` if it is stopped or about to move.
     pub node: Option<String>,
-    /// The resource agent, for example `ocf:heartbeat:pgsql`.
-    pub agent: String,
     pub role: Role,
     pub failed: bool,
     /// Pacemaker does not touch it until someone runs a cleanup.
@@ -207,7 +205,7 @@ impl PacemakerView {
         let [promoted] = self.promoted()[..] else { return RoleAfterRemoval::Nobody };
         let of = |node: &Node| promotion_score(node, &self.resource);
         let own = self.node(promoted).and_then(of);
-        let full = score::of_primary(self.instance(promoted).map_or("", |it| &it.agent));
+        let full = score::of_primary(&self.agent).unwrap_or(0);
         let rival = |node: &&Node| node.online && node.name != promoted && of(node) >= own;
         match self.nodes.iter().filter(|node| of(node).is_some()).find(rival) {
             // While the old primary's controller restarts, its score is missing from the CIB. It comes back.

@@ -48,9 +48,10 @@ impl PacemakerView {
             }),
             fencing_devices: fencing_devices(&root),
             nodes: nodes(&root),
+            // Builds that are compatible with 2.0 print `ocf::`.
             agent: copies
                 .first()
-                .map(|copy| copy.xml.attribute("resource_agent").to_owned())
+                .map(|copy| copy.xml.attribute("resource_agent").replace("::", ":"))
                 .unwrap_or_default(),
             instances: copies.iter().flat_map(|copy| instances(copy.xml)).collect(),
             failures: failures(&root, resource),
@@ -169,7 +170,6 @@ fn no_such(resource: &str, known: Vec<String>) -> CrmMonError {
 fn instances(copy: &Element) -> Vec<Instance> {
     let instance = |node: Option<String>| Instance {
         node,
-        agent: copy.attribute("resource_agent").to_owned(),
         role: role(copy.attribute("role")),
         failed: copy.flag("failed"),
         blocked: copy.flag("blocked"),

@@ -65,12 +65,15 @@ fn a_primary_with_the_score_of_a_standby_needs_its_constraint_although_no_rival_
     for (name, mut view) in views("healthy") {
         let node = view.promoted()[0].to_owned();
         view.nodes.iter_mut().for_each(|it| it.attributes.clear());
-        assert!(view.instances[0].agent.starts_with("ocf:"), "{name}");
         let (ours, paf) = ("ocf:pgcm:pgsql", "ocf:heartbeat:pgsqlms");
-        for (agent, score, is_needed) in
-            [(ours, 100, true), (ours, 1000, false), (paf, 1000, true), (paf, 1001, false)]
-        {
-            view.instances.iter_mut().for_each(|it| agent.clone_into(&mut it.agent));
+        for (agent, score, is_needed) in [
+            (ours, 100, true),
+            (ours, 1000, false),
+            (paf, 1000, true),
+            (paf, 1001, false),
+            ("ocf:own:db", 10, false),
+        ] {
+            agent.clone_into(&mut view.agent);
             let own = view.nodes.iter_mut().find(|it| it.name == node).unwrap();
             own.attributes.insert("master-Postgresql".to_owned(), score.to_string());
             let expected = match is_needed {
@@ -79,6 +82,14 @@ fn a_primary_with_the_score_of_a_standby_needs_its_constraint_although_no_rival_
             };
             assert_eq!(view.without_constraint(), expected, "{name}: {agent} with {score}");
         }
+    }
+}
+
+#[test]
+fn the_agent_has_the_same_name_with_two_colons() {
+    for (name, text) in recordings("healthy") {
+        let agent = |text: &str| PacemakerView::parse(text, "Postgresql").unwrap().agent;
+        assert_eq!(agent(&text.replace("\"ocf:", "\"ocf::")), agent(&text), "{name}");
     }
 }
 
