@@ -135,7 +135,7 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
-    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
+    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]", async |_| {}).await;
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     let old_way = site
         .good
@@ -153,7 +153,7 @@ async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edit_leads_to_the_primary_also_while_etcd_names_none() {
-    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
+    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]", async |_| {}).await;
     site.serves().await;
     put(&site.etcd.client(), "/master", "nobody").await;
     site.proxy.answers("/health", 503, "not an IP address").await;
