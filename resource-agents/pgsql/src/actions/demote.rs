@@ -29,7 +29,7 @@ use crate::{
     postgres::control_data::ControlData,
     promotion::eligibility::standbys_go_ahead,
     rejoin::{data, demoted},
-    replication::{candidate::second_copy, standby},
+    replication::standby,
     server::{
         shutdown,
         unfinished::{self, Unfinished},
@@ -136,7 +136,7 @@ async fn continue_as_standby(
     ended.send_replace(end);
     let candidates = cib.promotable_other_than(&agent.node, agent.names());
     if let (Some(end), Some(asked)) = (end, asked.as_mut())
-        && can_return_later(agent, cib, &candidates)
+        && demoted::can_return_later(agent, cib, &candidates)
     {
         asked.collect(end.until).await;
         if asked.hold == asked.count && unfinished::remember(agent, Unfinished::Archive).is_ok() {
@@ -150,15 +150,6 @@ async fn continue_as_standby(
     proven?;
     started?;
     Ok(demoted(agent))
-}
-
-/// Whether this is a planned move after which commits need not wait for this node, because a third one follows the target.
-fn can_return_later(agent: &Agent, cib: &Cib, candidates: &[&Node]) -> bool {
-    let names = agent.names();
-    let ([target], Some(own)) = (candidates, cib.node(&agent.node)) else { return false };
-    agent.parameters.mode == ReplicationMode::Sync
-        && target.is_target(names)
-        && second_copy(cib, &target.name, own, names).is_some()
 }
 
 fn demoted(agent: &Agent) -> OcfCode {

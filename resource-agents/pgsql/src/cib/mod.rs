@@ -119,6 +119,8 @@ pub(crate) struct Node {
     pub(crate) preferences: BTreeMap<String, i64>,
     /// The resources whose primary a planned failover is about to move to this node.
     pub(crate) target_of: BTreeSet<String>,
+    /// The resources whose last action here is a promotion. It may still run.
+    pub(crate) promotes: BTreeSet<String>,
 }
 
 impl Node {

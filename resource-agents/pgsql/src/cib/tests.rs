@@ -28,6 +28,7 @@ pub(crate) fn node(name: &str, transient: &[(&str, &str)], data_status: Option<&
             .collect(),
         preferences: BTreeMap::new(),
         target_of: BTreeSet::new(),
+        promotes: BTreeSet::new(),
     }
 }
 

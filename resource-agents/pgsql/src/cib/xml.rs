@@ -45,6 +45,11 @@ impl Cib {
             node.expected = element.attribute("expected") == "member";
             node.transient =
                 values(element, &["transient_attributes", "instance_attributes", "nvpair"]);
+            node.promotes = element
+                .below(&["lrm", "lrm_resources", "lrm_resource", "lrm_rsc_op"])
+                .filter(|it| it.attribute("operation") == "promote")
+                .filter_map(|it| Some(it.attribute("id").strip_suffix("_last_0")?.to_owned()))
+                .collect();
         }
         for node in nodes.values_mut() {
             for wish in preference::read(&root, node) {
@@ -229,6 +234,22 @@ mod tests {
             (agreed.is_unanimous, agreed.needs_quorum)
         };
         assert_eq!([agreed(1), agreed(2)], [(false, false), (true, false)]);
+    }
+
+    #[test]
+    fn only_the_last_action_shows_a_promotion() {
+        for (id, operation, expected) in [
+            ("last", "promote", true),
+            ("last", "start", false),
+            ("last_failure", "promote", false),
+        ] {
+            let history = format!(
+                "<lrm><lrm_resources><lrm_resource><lrm_rsc_op id='db_{id}_0' operation='{operation}' op-status='-1'/>\
+                 </lrm_resource></lrm_resources></lrm></node_state>"
+            );
+            let cib = Cib::parse(&XML.replace("</node_state>", &history)).expect("a CIB");
+            assert_eq!(cib.nodes["pg01"].promotes.contains("db"), expected, "{id} {operation}");
+        }
     }
 
     #[test]

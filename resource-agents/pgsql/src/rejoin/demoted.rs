@@ -6,11 +6,13 @@ use pgcm_postgres::pid_file::Phase;
 use tokio::time::sleep;
 
 use crate::{
-    cib::Node,
+    cib::{Cib, Node},
     context::Agent,
     failure::Failure,
+    parameters::ReplicationMode,
     postgres::postmaster::Process,
     rejoin::divergent_wal,
+    replication::candidate::second_copy,
     server::{
         launch, shutdown,
         unfinished::{self, Unfinished},
@@ -19,8 +21,8 @@ use crate::{
 
 /// How long a stopped primary may take to archive its last WAL.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
-/// How long a monitor waits for that. Pacemaker runs the first one right after `demote`, while it promotes the other
-/// node, but it plans nothing new until that monitor has ended.
+/// How long a monitor waits for that. Pacemaker runs the first one right after `demote`, usually while it promotes the
+/// other node, but it plans nothing new until that monitor has ended.
 const ARCHIVED_SOON: Duration = Duration::from_secs(2);
 /// A demoted primary starts no earlier. Until then its start would take processors or WAL from its successor.
 const SUCCESSOR_FIRST: Duration = Duration::from_millis(700);
@@ -53,10 +55,24 @@ pub(crate) async fn has_archived(agent: &Agent) -> bool {
         || unfinished::file(agent).age().is_none_or(|age| age > ARCHIVED_WITHIN)
 }
 
-/// Waits until the successor of this demoted primary has had the time to serve its first clients.
-pub(crate) async fn give_way(agent: &Agent) {
-    let since = unfinished::file(agent).age().unwrap_or(SUCCESSOR_FIRST);
-    sleep(agent.share(4, SUCCESSOR_FIRST.saturating_sub(since))).await;
+/// Whether this is a planned move after which commits need not wait for this node, because a third one follows the target.
+pub(crate) fn can_return_later(agent: &Agent, cib: &Cib, candidates: &[&Node]) -> bool {
+    let names = agent.names();
+    let ([target], Some(own)) = (candidates, cib.node(&agent.node)) else { return false };
+    agent.parameters.mode == ReplicationMode::Sync
+        && target.is_target(names)
+        && second_copy(cib, &target.name, own, names).is_some()
+}
+
+/// Waits until the successor of this demoted primary has had the time to serve its first clients, unless those need this node.
+///
+/// If any node has a high load, Pacemaker runs one action at a time. The promotion then begins only after this action.
+async fn give_way(agent: &Agent, cib: &Cib, candidates: &[&Node]) {
+    let has_begun = candidates.iter().any(|it| it.promotes.contains(&agent.names().resource));
+    if has_begun && can_return_later(agent, cib, candidates) {
+        let since = unfinished::file(agent).age().unwrap_or(SUCCESSOR_FIRST);
+        sleep(agent.share(4, SUCCESSOR_FIRST.saturating_sub(since))).await;
+    }
 }
 
 /// Does what is left of a `demote` that has ended early: starts the server as a standby. An archive that
@@ -74,8 +90,9 @@ pub(crate) async fn finish_demotion(agent: &Agent) -> Result<(), Failure> {
     }
     let cib = agent.attributes.query().await?;
     let primary = cib.primary_other_than(&agent.node, agent.names());
-    let next = || cib.promotable_other_than(&agent.node, agent.names()).last().copied();
-    start_standby(agent, primary.or_else(next)).await?;
+    let candidates = cib.promotable_other_than(&agent.node, agent.names());
+    give_way(agent, &cib, &candidates).await;
+    start_standby(agent, primary.or(candidates.last().copied())).await?;
     unfinished::forget(agent);
     Ok(())
 }

@@ -104,7 +104,6 @@ async fn step(
         }
         (_, Process::Gone) if is_probe => Ok(None),
         (Unfinished::Archive, Process::Gone) => {
-            demoted::give_way(agent).await;
             demoted::finish_demotion(agent).await?;
             Ok(Some(OcfCode::Success))
         }
