@@ -24,7 +24,7 @@ use pgcm::{
 };
 use pgcm_testing::{
     commits::{longest_gap, recovery_ms},
-    goal,
+    eventually_within, goal,
 };
 
 use serde_json::{Value, json};
@@ -259,7 +259,7 @@ async fn move_once(etcd: &Arc<Store>, cluster: &FakeCluster, hosts: &[Host]) -> 
 /// A failover. Proxies that were just started, all at once on a few processors, may have waited too
 /// long for etcd; while one says so the failover refuses and touches nothing.
 async fn move_when_healthy(etcd: &Arc<Store>) -> Report {
-    eventually("a failover is not refused", async || match run(etcd, limits()).await {
+    eventually_within(2, "a failover is not refused", async || match run(etcd, limits()).await {
         report if report.exit == Exit::Refused => Err(report.to_string()),
         report => Ok(report),
     })
