@@ -171,11 +171,12 @@ impl Api {
         self.read("/patroni", self.limit).await
     }
 
-    /// Whether this member has the leader lock, and has read that from its store.
-    pub async fn has_lock(&self) -> bool {
+    /// Whether this member is stopping Postgres although it has the leader lock, and has read that from its store.
+    pub async fn stops_with_lock(&self) -> bool {
         let both = tokio::try_join!(self.read::<Own>("/leader", BRIEF), self.dynamic_now());
         both.is_ok_and(|(own, dynamic)| {
-            !own.may_lack_store(&dynamic, pgcm_system::clock::unix_ms() / 1000)
+            own.state != "running"
+                && !own.may_lack_store(&dynamic, pgcm_system::clock::unix_ms() / 1000)
         })
     }
 

@@ -97,7 +97,7 @@ impl Hook {
             Ok(true) => api.own().await.is_ok_and(|own| own.state == "restarting"),
             Ok(false) => {
                 postgres.since_checkpoint().await.is_some_and(|age| age < JUST_NOW)
-                    && api.has_lock().await
+                    && api.stops_with_lock().await
             }
             Err(_) => false,
         }
@@ -161,7 +161,7 @@ impl Hook {
             }
             sleep(CHECKPOINT_POLL_INTERVAL).await;
             // Without its lock, Patroni stops Postgres in its main loop, and its watchdog runs out meanwhile.
-            if timeout(WANTED_LIMIT, self.manager.api.has_lock()).await != Ok(true) {
+            if timeout(WANTED_LIMIT, self.manager.api.stops_with_lock()).await != Ok(true) {
                 return;
             }
         }

@@ -46,6 +46,16 @@ async fn with_the_hook_pgcm_stops_the_old_primary_and_without_it_patroni_does() 
     goal(what, with, without.saturating_sub(Duration::from_millis(500)));
 }
 
+#[tokio::test]
+async fn the_hook_stops_nothing_if_a_person_runs_it_after_a_checkpoint() {
+    let cluster = Cluster::whole().await;
+    let (primary, since) = (cluster.primary().await, clock::unix_ms());
+    let script =
+        format!("runuser -u postgres -- sh -ec 'psql -Xc CHECKPOINT; {HOOK}; psql -Xc SELECT'");
+    cluster.shell(primary, &script).await;
+    assert!(cluster.logged(primary, "escort.begin", since).await.is_empty());
+}
+
 /// Keeps the shutdown checkpoint from being written for three seconds.
 const SLOW_HOOK: &str = r#"cat > /var/lib/postgresql/slow-hook <<'END'
 pid=$(psql -XAtc "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
