@@ -119,7 +119,7 @@ pub(crate) struct Node {
     pub(crate) preferences: BTreeMap<String, i64>,
     /// The resources whose primary a planned failover is about to move to this node.
     pub(crate) target_of: BTreeSet<String>,
-    /// The resources whose last action here is a promotion. It may still run.
+    /// The resources that Pacemaker is promoting here now. Empty with `record-pending=false`.
     pub(crate) promotes: BTreeSet<String>,
 }
 

@@ -9,6 +9,9 @@ use pgcm_pacemaker::{
 
 use crate::cib::{Cib, Node, management, mark, preference};
 
+/// The status of an action that has begun, and has no result yet.
+const PENDING: &str = "-1";
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CibError {
     #[error("cibadmin did not print a complete CIB")]
@@ -47,7 +50,9 @@ impl Cib {
                 values(element, &["transient_attributes", "instance_attributes", "nvpair"]);
             node.promotes = element
                 .below(&["lrm", "lrm_resources", "lrm_resource", "lrm_rsc_op"])
-                .filter(|it| it.attribute("operation") == "promote")
+                .filter(|it| {
+                    it.attribute("operation") == "promote" && it.attribute("op-status") == PENDING
+                })
                 .filter_map(|it| Some(it.attribute("id").strip_suffix("_last_0")?.to_owned()))
                 .collect();
         }
@@ -237,18 +242,16 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_action_shows_a_promotion() {
-        for (id, operation, expected) in [
-            ("last", "promote", true),
-            ("last", "start", false),
-            ("last_failure", "promote", false),
-        ] {
+    fn only_a_promotion_without_a_result_still_runs() {
+        for (operation, status, expected) in
+            [("promote", -1, true), ("start", -1, false), ("promote", 0, false)]
+        {
             let history = format!(
-                "<lrm><lrm_resources><lrm_resource><lrm_rsc_op id='db_{id}_0' operation='{operation}' op-status='-1'/>\
+                "<lrm><lrm_resources><lrm_resource><lrm_rsc_op id='db_last_0' operation='{operation}' op-status='{status}'/>\
                  </lrm_resource></lrm_resources></lrm></node_state>"
             );
             let cib = Cib::parse(&XML.replace("</node_state>", &history)).expect("a CIB");
-            assert_eq!(cib.nodes["pg01"].promotes.contains("db"), expected, "{id} {operation}");
+            assert_eq!(cib.nodes["pg01"].promotes.contains("db"), expected, "{operation} {status}");
         }
     }
 

@@ -24,7 +24,7 @@ const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
 /// How long a monitor waits for that. Pacemaker runs the first one right after `demote`, usually while it promotes the
 /// other node, but it plans nothing new until that monitor has ended.
 const ARCHIVED_SOON: Duration = Duration::from_secs(2);
-/// A demoted primary starts no earlier. Until then its start would take processors or WAL from its successor.
+/// Next to a promotion, a demoted primary starts no earlier. Until then its start would take processors or WAL from its successor.
 const SUCCESSOR_FIRST: Duration = Duration::from_millis(700);
 
 /// Starts the stopped server as a standby of `candidate`.
@@ -51,7 +51,10 @@ pub(crate) async fn recover(agent: &Agent) -> Result<(), Failure> {
 /// Waits a moment for the archiver of a demoted primary. Returns true if it has ended, or if its time is over.
 pub(crate) async fn has_archived(agent: &Agent) -> bool {
     let (_, Some(pid)) = agent.postmaster.process() else { return true };
-    agent.postmaster.gone(pid, agent.share(3, ARCHIVED_SOON)).await
+    let is_in_the_way =
+        agent.attributes.query().await.is_ok_and(|cib| successor(agent, &cib) == Successor::Queued);
+    let limit = if is_in_the_way { Duration::ZERO } else { agent.share(3, ARCHIVED_SOON) };
+    agent.postmaster.gone(pid, limit).await
         || unfinished::file(agent).age().is_none_or(|age| age > ARCHIVED_WITHIN)
 }
 
@@ -64,14 +67,26 @@ pub(crate) fn can_return_later(agent: &Agent, cib: &Cib, candidates: &[&Node]) -
         && second_copy(cib, &target.name, own, names).is_some()
 }
 
-/// Waits until the successor of this demoted primary has had the time to serve its first clients, unless those need this node.
-///
-/// If any node has a high load, Pacemaker runs one action at a time. The promotion then begins only after this action.
-async fn give_way(agent: &Agent, cib: &Cib, candidates: &[&Node]) {
-    let has_begun = candidates.iter().any(|it| it.promotes.contains(&agent.names().resource));
-    if has_begun && can_return_later(agent, cib, candidates) {
-        let since = unfinished::file(agent).age().unwrap_or(SUCCESSOR_FIRST);
-        sleep(agent.share(4, SUCCESSOR_FIRST.saturating_sub(since))).await;
+/// What the clients of the next primary need from this demoted one.
+#[derive(PartialEq, Eq)]
+enum Successor {
+    /// Their commits may wait for this node.
+    NeedsUs,
+    /// Its promotion may wait for the end of this action: if any node has a high load, Pacemaker runs one action at a time
+    /// in a cluster of three.
+    Queued,
+    /// Its promotion runs, and has the first claim on processors and WAL.
+    Promoting,
+}
+
+fn successor(agent: &Agent, cib: &Cib) -> Successor {
+    let candidates = cib.promotable_other_than(&agent.node, agent.names());
+    if !can_return_later(agent, cib, &candidates) {
+        Successor::NeedsUs
+    } else if candidates.iter().any(|it| it.promotes.contains(&agent.names().resource)) {
+        Successor::Promoting
+    } else {
+        Successor::Queued
     }
 }
 
@@ -90,9 +105,12 @@ pub(crate) async fn finish_demotion(agent: &Agent) -> Result<(), Failure> {
     }
     let cib = agent.attributes.query().await?;
     let primary = cib.primary_other_than(&agent.node, agent.names());
-    let candidates = cib.promotable_other_than(&agent.node, agent.names());
-    give_way(agent, &cib, &candidates).await;
-    start_standby(agent, primary.or(candidates.last().copied())).await?;
+    if successor(agent, &cib) == Successor::Promoting {
+        let since = unfinished::file(agent).age().unwrap_or(SUCCESSOR_FIRST);
+        sleep(agent.share(4, SUCCESSOR_FIRST.saturating_sub(since))).await;
+    }
+    let next = || cib.promotable_other_than(&agent.node, agent.names()).last().copied();
+    start_standby(agent, primary.or_else(next)).await?;
     unfinished::forget(agent);
     Ok(())
 }
