@@ -25,6 +25,16 @@ pub struct Cluster {
     pub scheduled_switchover: Option<Value>,
 }
 
+/// The time of the switchover by which pgcm replaces its request in order to withdraw it.
+pub(super) const NEVER_DUE: &str = "2999-01-01T00:00:00+00:00";
+
+impl Cluster {
+    /// Whether the scheduled switchover is pgcm's own, from a withdrawal that has not ended.
+    pub(super) fn has_withdrawn_request(&self) -> bool {
+        self.scheduled_switchover.as_ref().is_some_and(|it| it["at"] == NEVER_DUE)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Member {
     pub name: String,

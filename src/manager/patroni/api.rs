@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::{
     config::Patroni,
     manager::patroni::{
-        answers::{BeforePgcm, Cluster, Dynamic, Own},
+        answers::{BeforePgcm, Cluster, Dynamic, NEVER_DUE, Own},
         running,
         turn::Turn,
         values::integer,
@@ -327,10 +327,21 @@ impl Api {
     /// Removes the request of [`Self::switch_over`] from the store. Patroni removes only scheduled ones, so this first
     /// replaces it by one that is never due.
     pub async fn withdraw(&self, leader: &str, candidate: &str) -> Result<(), PatroniError> {
-        let never = json!({"leader": leader, "candidate": candidate, "scheduled_at": "2999-01-01T00:00:00+00:00"});
+        let never = json!({"leader": leader, "candidate": candidate, "scheduled_at": NEVER_DUE});
         // Clients wait, so these do not wait for their turn.
         self.prepare(Method::POST, "/switchover", Some(&never)).send(BRIEF).await?;
         self.prepare(Method::DELETE, "/switchover", None).send(BRIEF).await.map(drop)
+    }
+
+    /// Removes the switchover that an interrupted [`Self::withdraw`] has left. Patroni keeps it until its leader changes.
+    pub async fn finish_withdrawal(&self) -> Result<(), PatroniError> {
+        if self.cluster().await?.has_withdrawn_request() {
+            self.logged_in(|| {
+                self.in_turn(self.prepare(Method::DELETE, "/switchover", None), self.limit)
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn read<T: DeserializeOwned>(

@@ -80,6 +80,8 @@ pub struct PatroniManager {
     mode_settles: tokio::sync::Mutex<()>,
     /// The target for which the [`shortcut`] is prepared.
     shortcut: Mutex<Option<String>>,
+    /// Whether the last poll has seen what an interrupted [`shortcut`] leaves.
+    has_withdrawn_request: Mutex<bool>,
     /// The last configuration that Patroni answered with.
     dynamic: Mutex<Dynamic>,
     /// Each restart that pgcm has asked for has a clone, until Patroni answers.
@@ -109,6 +111,7 @@ impl PatroniManager {
             mode: tokio::sync::Mutex::default(),
             mode_settles: tokio::sync::Mutex::default(),
             shortcut: Mutex::default(),
+            has_withdrawn_request: Mutex::default(),
             dynamic: Mutex::default(),
             restarts: Arc::default(),
             polled: watch::Sender::default(),
@@ -232,6 +235,7 @@ impl ClusterManager for PatroniManager {
     ) -> Result<(Observation, Vec<Cascade>), ManagerError> {
         let asked = Instant::now();
         let cluster = self.api.cluster().await?;
+        *self.has_withdrawn_request.lock() = cluster.has_withdrawn_request();
         // Publishing needs only the roles.
         let dynamic = self.known(self.api.dynamic_now().await);
         let (is_leader, lock) =

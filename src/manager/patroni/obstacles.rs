@@ -55,7 +55,7 @@ pub(super) fn of_cluster(
             )
         });
     }
-    if cluster.scheduled_switchover.is_some() {
+    if cluster.scheduled_switchover.is_some() && !cluster.has_withdrawn_request() {
         let words = "a switchover is scheduled, and pgcm's request would replace it";
         let remedy = format!("remove it with: {}", patronictl("flush CLUSTER switchover"));
         findings.push(Check::Patroni.refuse(words, remedy));

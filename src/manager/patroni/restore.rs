@@ -1,4 +1,4 @@
-//! Restores the settings of Patroni that a failover has changed, once it has ended. They do not expire by themselves.
+//! Restores what a failover has changed in Patroni, once it has ended. Nothing there expires by itself.
 
 use std::sync::Arc;
 
@@ -28,6 +28,11 @@ pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
             if let Err(error) = strict_mode_and_count(&manager.api, &context.store).await {
                 warn!(context.log, "cannot restore the settings of Patroni, trying again";
                     "event" => "patroni.count.fail", "error" => %chain(&error));
+            }
+            let is_left = *manager.has_withdrawn_request.lock();
+            if is_left && let Err(error) = manager.api.finish_withdrawal().await {
+                warn!(context.log, "cannot remove pgcm's withdrawn switchover from Patroni, trying again";
+                    "event" => "patroni.withdrawal.fail", "error" => %chain(&error));
             }
         }
     };

@@ -1,7 +1,7 @@
 //! The new primary has a second copy from its first commit, and Patroni's settings are as before afterwards.
 
 use pgcm_testing::{equal, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     CLIENTS,
@@ -82,4 +82,27 @@ async fn the_other_standby_follows_while_its_patroni_sleeps_and_nothing_of_that_
     let left = "! grep primary_conninfo /var/lib/postgresql/*/main/postgresql.auto.conf && [ $(wc -l < ~postgres/pgpass) = 1 ]";
     cluster.shell(other, left).await;
     is_strict(&cluster, false).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_withdrawal_is_finished_and_the_schedule_of_a_person_stays() {
+    let cluster = Cluster::whole().await;
+    let (primary, target) = (cluster.primary().await, cluster.next_primary().await);
+    let schedule = async |year| {
+        let at = format!("{year}-01-01T00:00:00+00:00");
+        let body = json!({"leader": primary, "candidate": target, "scheduled_at": at});
+        cluster.shell(primary, &format!("curl -sSf localhost:8008/switchover -d '{body}'")).await;
+    };
+    let is_scheduled = async || {
+        cluster
+            .shell(primary, "curl -sSf localhost:8008/cluster")
+            .await
+            .contains("scheduled_switchover")
+    };
+    schedule(2998).await;
+    // Time for two polls.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    assert!(is_scheduled().await);
+    schedule(2999).await;
+    eventually("supervise removes it", async || !is_scheduled().await).await;
 }
