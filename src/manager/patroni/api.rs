@@ -171,13 +171,11 @@ impl Api {
         self.read("/patroni", self.limit).await
     }
 
-    /// Whether this member is stopping Postgres although it has the leader lock, and has read that from its store.
-    pub async fn stops_with_lock(&self) -> bool {
-        let both = tokio::try_join!(self.read::<Own>("/leader", BRIEF), self.dynamic_now());
-        both.is_ok_and(|(own, dynamic)| {
-            own.state != "running"
-                && !own.may_lack_store(&dynamic, pgcm_system::clock::unix_ms() / 1000)
-        })
+    /// What this member says about itself, if it has the leader lock, and has read that from its store.
+    pub async fn own_with_lock(&self) -> Option<Own> {
+        let (own, dynamic) =
+            tokio::try_join!(self.read::<Own>("/leader", BRIEF), self.dynamic_now()).ok()?;
+        Some(own).filter(|it| !it.may_lack_store(&dynamic, pgcm_system::clock::unix_ms() / 1000))
     }
 
     /// Restarts the Postgres of this member. Returns when it runs again.

@@ -91,13 +91,17 @@ impl Hook {
     ///
     /// Patroni tells the command nothing. But it runs CHECKPOINT only before a switchover or restart, and not after it has
     /// lost its lock or its store. That is seen without a question to Patroni, so those stops do not wait.
+    /// A person may run the command after any checkpoint, so Patroni must also say that it stops Postgres.
     async fn is_wanted(&self) -> bool {
         let PatroniManager { postgres, api, .. } = &*self.manager;
         match postgres.in_recovery().await {
             Ok(true) => api.own().await.is_ok_and(|own| own.state == "restarting"),
             Ok(false) => {
                 postgres.since_checkpoint().await.is_some_and(|age| age < JUST_NOW)
-                    && api.stops_with_lock().await
+                    && api
+                        .own_with_lock()
+                        .await
+                        .is_some_and(|own| ["stopping", "restarting"].contains(&&*own.state))
             }
             Err(_) => false,
         }
@@ -161,7 +165,8 @@ impl Hook {
             }
             sleep(CHECKPOINT_POLL_INTERVAL).await;
             // Without its lock, Patroni stops Postgres in its main loop, and its watchdog runs out meanwhile.
-            if timeout(WANTED_LIMIT, self.manager.api.stops_with_lock()).await != Ok(true) {
+            if !matches!(timeout(WANTED_LIMIT, self.manager.api.own_with_lock()).await, Ok(Some(_)))
+            {
                 return;
             }
         }
