@@ -81,7 +81,8 @@ enum Successor {
 
 fn successor(agent: &Agent, cib: &Cib) -> Successor {
     let candidates = cib.promotable_other_than(&agent.node, agent.names());
-    if !can_return_later(agent, cib, &candidates) {
+    if agent.parameters.mode != ReplicationMode::Async && !can_return_later(agent, cib, &candidates)
+    {
         Successor::NeedsUs
     } else if candidates.iter().any(|it| it.promotes.contains(&agent.names().resource)) {
         Successor::Promoting
