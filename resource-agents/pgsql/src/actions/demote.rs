@@ -28,8 +28,8 @@ use crate::{
     parameters::ReplicationMode,
     postgres::control_data::ControlData,
     promotion::eligibility::standbys_go_ahead,
-    rejoin::{data, demoted},
-    replication::standby,
+    rejoin::data,
+    replication::{demoted, standby},
     server::{
         shutdown,
         unfinished::{self, Unfinished},

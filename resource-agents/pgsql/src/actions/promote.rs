@@ -25,8 +25,8 @@ use crate::{
         },
         takeover, writable,
     },
-    rejoin::{demoted, divergent_wal},
-    replication::{archive, minimums, second_copy},
+    rejoin::divergent_wal,
+    replication::{archive, demoted, minimums, second_copy},
     server::{launch, reachable, unfinished},
     watch::{self, comparison, succession},
 };

@@ -2,12 +2,10 @@
 //!
 //! [`data`] checks the data directory. [`judge`] compares the node's history with the primary's. [`rewind`] and
 //! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long. [`own_commits`] refuses a
-//! rewind that may lose commits, and [`dropped_wal`] keeps what a rewind drops. [`demoted`] starts a former primary
-//! during `demote`.
+//! rewind that may lose commits, and [`dropped_wal`] keeps what a rewind drops.
 
 pub(crate) mod background;
 pub(crate) mod data;
-pub(crate) mod demoted;
 pub(crate) mod divergent_wal;
 pub(crate) mod dropped_wal;
 pub(crate) mod judge;

@@ -5,7 +5,8 @@ use crate::{
     cib::Cib,
     context::Agent,
     failure::Failure,
-    rejoin::{data, demoted},
+    rejoin::data,
+    replication::demoted,
     watch::{
         self, comparison,
         report::{self, Server},

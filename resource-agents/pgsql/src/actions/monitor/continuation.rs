@@ -17,8 +17,7 @@ use crate::{
         eligibility::{PromotionEligibility, promotion_eligibility},
         writable,
     },
-    rejoin::demoted,
-    replication::{archive, standby},
+    replication::{archive, demoted, standby},
     server::{
         launch, state,
         unfinished::{self, Unfinished},
