@@ -333,13 +333,18 @@ impl Api {
 
     /// Removes the switchover that an interrupted [`Self::withdraw`] has left. Patroni keeps it until its leader changes.
     pub async fn finish_withdrawal(&self) -> Result<(), PatroniError> {
-        if self.cluster().await?.has_withdrawn_request() {
-            self.logged_in(|| {
-                self.in_turn(self.prepare(Method::DELETE, "/switchover", None), self.limit)
-            })
-            .await?;
+        if !self.cluster().await?.has_withdrawn_request() {
+            return Ok(());
         }
-        Ok(())
+        let delete = || self.in_turn(self.prepare(Method::DELETE, "/switchover", None), self.limit);
+        match self.logged_in(delete).await {
+            // Somebody else has removed or replaced it.
+            Err(PatroniError::Refused {
+                status: StatusCode::NOT_FOUND | StatusCode::CONFLICT,
+                ..
+            }) => Ok(()),
+            deleted => deleted,
+        }
     }
 
     async fn read<T: DeserializeOwned>(
