@@ -81,8 +81,8 @@ enum Successor {
 
 fn successor(agent: &Agent, cib: &Cib) -> Successor {
     let candidates = cib.promotable_other_than(&agent.node, agent.names());
-    if agent.parameters.mode != ReplicationMode::Async && !can_return_later(agent, cib, &candidates)
-    {
+    let commits_alone = agent.parameters.mode == ReplicationMode::Async && !candidates.is_empty();
+    if !commits_alone && !can_return_later(agent, cib, &candidates) {
         Successor::NeedsUs
     } else if candidates.iter().any(|it| it.promotes.contains(&agent.names().resource)) {
         Successor::Promoting
