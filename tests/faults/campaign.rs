@@ -134,7 +134,8 @@ impl Campaign {
             Ok(story) => (story, None),
             Err(why) => (String::new(), Some(why)),
         };
-        let recovery = recover::whole(&self.cluster).await?;
+        let logs = self.results().join(format!("{seed}-before-repair"));
+        let recovery = recover::whole(&self.cluster, &logs).await?;
         let flows = ledger.flows(hang_limit()).await;
         let until = self.clock.elapsed();
         let writes = ledger.stop().await;

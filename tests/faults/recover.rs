@@ -22,11 +22,11 @@ const POLL: Duration = Duration::from_millis(500);
 const COMMAND: Duration = Duration::from_secs(30);
 
 /// Waits until the cluster is healthy, and starts machines that were fenced, as a data centre would. Does
-/// nothing else until the limit is over.
+/// nothing else until the limit is over. Before a repair can bury the cause, it saves the logs in `logs`.
 ///
 /// # Errors
 /// If nothing that an operator could do repaired it.
-pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
+pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Result<Recovery, String> {
     let begun = Instant::now();
     let Some(mut broken) = whole_within(cluster, RECOVERY * hang_limit()).await else {
         return Ok(Recovery::ByItself(begun.elapsed()));
@@ -36,6 +36,7 @@ pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
         false => ("crm_mon -1Afr", "crm_resource --cleanup"),
     };
     broken.push_str(&cluster.exec_within("pg01", &["sh", "-c", view], COMMAND).await.text());
+    keep_logs(cluster, logs).await;
     for repair in [cleanup, "a power cycle of all nodes"] {
         if repair == cleanup {
             for node in NODES {
@@ -87,7 +88,8 @@ async fn patroni_misses(cluster: &Cluster) -> Option<String> {
 pub(crate) async fn keep_logs(cluster: &Cluster, directory: &Path) {
     let script = "journalctl --quiet --no-pager --output=short-iso-precise --since=-10min; \
         echo; echo '==== pacemaker.log'; tail -n 4000 /var/log/pacemaker/pacemaker.log; \
-        echo; tail -v -n 2000 /var/log/postgresql/*.log";
+        echo; tail -v -n 20000 /var/log/postgresql/*.log; \
+        df -m /var/lib/postgresql; ls -l /var/lib/postgresql/*/main /var/lib/postgresql/*/main/pg_wal";
     if let Err(error) = fs::create_dir_all(directory) {
         println!("  no logs: cannot make {}: {error}", directory.display());
         return;
