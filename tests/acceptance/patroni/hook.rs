@@ -93,12 +93,12 @@ const OTHER_STOPS: [(&str, &str); 3] = [
         "somebody else's switchover",
         "curl -sSf --retry 100 --retry-delay 1 --retry-all-errors localhost:8008/switchover -d '{\"leader\": \"PRIMARY\", \"candidate\": \"TARGET\"}'",
     ),
-    // Patroni stands still until its ttl is over, 30 s by default. Then Postgres must stop at once.
+    // Patroni finds another name in its lock, and must stop Postgres at once. Next to a Patroni that stands still until its
+    // lock has expired, self-fencing would stop Postgres first, and no hook would run.
     (
         "a lost leader lock",
-        "systemctl kill --kill-whom=main --signal STOP patroni
-        until curl -sf TARGET:8008/leader; do sleep 0.5; done
-        systemctl kill --kill-whom=main --signal CONT patroni",
+        "etcdctl put /service/$(sed -n 's/^scope: //p' /etc/patroni/config.yml)/leader TARGET
+        until curl -sf TARGET:8008/leader && curl -sf localhost:8008/replica; do sleep 0.5; done",
     ),
 ];
 
