@@ -43,7 +43,8 @@ Environment:
   PGCM_MANAGER    same as --manager, which takes precedence
   PGCM_PLAIN      1: same as --plain
   PGCM_DISK_MB    size of a separate disk for each node's Postgres (needs root, for loop devices)
-  PGCM_HARDENED   1: a new cluster with Patroni gets a stand-in for a watchdog, failsafe_mode, and a ttl of 20 s
+  PGCM_HARDENED   1: a new cluster with Patroni gets a stand-in for a watchdog, failsafe_mode, and a ttl of 20 s,
+                  and copies a node's data again if pg_rewind fails
   PGCM_PRODUCTION 1: a new cluster has WAL segments of 16 MB instead of 4, 500 connections, and admits the user app
                   to all databases
   PGCM_LOG_LINES  number of lines that `logs` prints from each log (default 40)

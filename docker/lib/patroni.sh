@@ -40,10 +40,12 @@ write_patroni_files() {
 }
 
 # What Patroni's manual asks for to survive faults: a watchdog and failsafe_mode. The ttl is the shortest that it allows.
+# If pg_rewind fails on a full disk, the data is unusable, and Patroni copies it again only with permission.
 harden_patroni() {
   local tree=$1
   sed -i -e 's/^    ttl: .*/    ttl: 20\n    failsafe_mode: true/' -e 's/^    loop_wait: .*/    loop_wait: 2/' \
     -e 's/^    retry_timeout: .*/    retry_timeout: 5/' \
+    -e 's/^      use_pg_rewind: .*/&\n      remove_data_directory_on_rewind_failure: true/' \
     -e "s|^  mode: 'off'|  mode: required\n  driver: testing\n  device: /run/watchdog/pipe|" "$tree/etc/patroni/config.yml"
   install -D -m 0644 "$root/docker/seeds/watchdog" "$tree/etc/playground/watchdog"
   install -D -m 0644 "$root/docker/seeds/watchdog.service" "$tree/etc/systemd/system/patroni-watchdog.service"
