@@ -90,14 +90,20 @@ impl Election {
         let seen: Vec<_> =
             members().filter_map(|name| Some((name.as_str(), heard(name)?))).collect();
         let last_primary = holder.as_deref().and_then(|name| Some((name, heard(name)?)));
-        let itself = usize::from(claim.quorum.contains(&candidate.own));
+        // The second copy of a promotion is a member before it knows the new timeline. Unless it can get that from another
+        // node, it would begin a second one of the same number.
+        let lacks_timeline = candidate.received.timeline < claim.timeline && seen.is_empty();
+        let itself = usize::from(claim.quorum.contains(&candidate.own) && !lacks_timeline);
         if seen.len() + itself < claim.quorum.to_be_seen() && last_primary.is_none() {
+            let mut answers = answers.clone();
+            answers.insert(candidate.own.clone(), Ok(candidate.received));
             let why = |name: &String| match answers.get(name) {
                 Some(Ok(at)) => format!("has replayed up to timeline {} only", at.timeline),
                 Some(Err(why)) => why.clone(),
                 None => "is not a node of the cluster".to_owned(),
             };
             let missing = members().filter(|name| heard(name).is_none());
+            let missing = missing.chain(lacks_timeline.then_some(&candidate.own));
             let missing = missing.map(|name| (name.clone(), why(name))).collect();
             return Verdict::TooFewSeen(TooFewSeen { election: self.clone(), missing });
         }
@@ -202,6 +208,23 @@ pub(crate) mod tests {
             let text = refused.to_string();
             assert!(text.says("2 of these") && text.contains("pg03 ("), "{text}");
             assert_eq!(verdict, Verdict::TooFewSeen(refused));
+        }
+    }
+
+    #[test]
+    fn a_member_that_lacks_the_timeline_of_the_claim_must_get_it_first() {
+        let judge = |members: &[&str], heard: &[_]| {
+            let claim = QuorumClaim { quorum: quorum(1, members), timeline: 3 };
+            Election { claim, holder: Some("pg01".to_owned()) }.judge(&own(0x500), &answers(heard))
+        };
+        let alone = judge(&["pg02"], &[("pg01", silent())]);
+        let names_it =
+            |it: &TooFewSeen| it.to_string().contains("pg02 (has replayed up to timeline 2");
+        assert!(matches!(&alone, Verdict::TooFewSeen(it) if names_it(it)), "{alone:?}");
+        for (members, leader) in [(&["pg02"][..], "pg01"), (&["pg02", "pg03"], "pg03")] {
+            let position = at(3, 0x600);
+            let verdict = judge(members, &[(leader, Ok(position))]);
+            assert_eq!(verdict, Verdict::Behind { leader: leader.to_owned(), position });
         }
     }
 
