@@ -23,6 +23,7 @@ use crate::{
     postgres::{
         local::{Local, State},
         settings::Settings,
+        timeline,
     },
     promotion::{
         eligibility::{
@@ -136,6 +137,11 @@ fn round(deadline: Instant, most: Duration) -> Duration {
     half.clamp(Duration::from_millis(500), most)
 }
 
+fn candidate(agent: &Agent, received: Position) -> Candidate {
+    let newest_timeline = timeline::newest(&agent.parameters.pgdata).max(received.timeline);
+    Candidate { own: agent.node.clone(), received, newest_timeline }
+}
+
 /// Runs one round of an election: asks all relevant nodes at the same time, and decides.
 async fn ask(
     agent: &Agent,
@@ -144,7 +150,7 @@ async fn ask(
     received: Position,
     limit: Duration,
 ) -> Verdict {
-    let candidate = Candidate { own: agent.node.clone(), received };
+    let candidate = candidate(agent, received);
     let matters = |node: &&Node| node.name != agent.node && election.asks(&node.name);
     let enough =
         |answers: &Answers| !matches!(election.judge(&candidate, answers), Verdict::TooFewSeen(_));
@@ -158,7 +164,7 @@ async fn ask(
 /// Without a quorum: asks every other node, and decides by those that answer. Once the last primary has answered, the
 /// others hardly matter, because no node has more than it.
 async fn ask_all(agent: &Agent, cib: &Cib, received: Position, limit: Duration) -> Verdict {
-    let candidate = Candidate { own: agent.node.clone(), received };
+    let candidate = candidate(agent, received);
     let others: Vec<&Node> = cib.others(&agent.node).collect();
     let is_last = |node: &&&Node| node.data_status(agent.names()) == Some(DataStatus::Latest);
     let last_primary = others.iter().find(is_last).map(|node| node.name.clone());

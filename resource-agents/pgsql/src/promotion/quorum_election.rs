@@ -15,6 +15,8 @@ pub(crate) struct Candidate {
     pub(crate) own: String,
     /// How far it has received WAL.
     pub(crate) received: Position,
+    /// Its promotion begins the timeline after this one. It may have only the history of it.
+    pub(crate) newest_timeline: u32,
 }
 
 /// An election among a quorum.
@@ -92,7 +94,7 @@ impl Election {
         let last_primary = holder.as_deref().and_then(|name| Some((name, heard(name)?)));
         // The second copy of a promotion is a member before it knows the new timeline. Unless it can get that from another
         // node, it would begin a second one of the same number.
-        let lacks_timeline = candidate.received.timeline < claim.timeline && seen.is_empty();
+        let lacks_timeline = candidate.newest_timeline < claim.timeline && seen.is_empty();
         let itself = usize::from(claim.quorum.contains(&candidate.own) && !lacks_timeline);
         if seen.len() + itself < claim.quorum.to_be_seen() && last_primary.is_none() {
             let mut answers = answers.clone();
@@ -152,7 +154,7 @@ pub(crate) mod tests {
     }
 
     fn own(lsn: u64) -> Candidate {
-        Candidate { own: "pg02".to_owned(), received: at(2, lsn) }
+        Candidate { own: "pg02".to_owned(), received: at(2, lsn), newest_timeline: 2 }
     }
 
     fn answers(heard: &[(&str, Result<Position, String>)]) -> Answers {
@@ -228,6 +230,14 @@ pub(crate) mod tests {
         }
     }
 
+    #[test]
+    fn the_history_of_the_timeline_is_enough() {
+        let claim = QuorumClaim { quorum: quorum(1, &["pg02"]), timeline: 3 };
+        let candidate = Candidate { newest_timeline: 3, ..own(0x500) };
+        let verdict = Election { claim, holder: None }.judge(&candidate, &answers(&[]));
+        assert_eq!(verdict, Verdict::Elected);
+    }
+
     proptest! {
         #[test]
         fn the_elected_holds_every_acknowledged_commit(
@@ -246,7 +256,8 @@ pub(crate) mod tests {
             let answers: Answers = flushed.iter().enumerate().skip(1)
                 .map(|(i, &lsn)| (name(i), if seen[i] { Ok(at(1, lsn)) } else { silent() }))
                 .collect();
-            let candidate = Candidate { own: name(0), received: at(1, flushed[0]) };
+            let received = at(1, flushed[0]);
+            let candidate = Candidate { own: name(0), received, newest_timeline: 1 };
             let election = Election { claim, holder: None };
             let reached = match election.judge(&candidate, &answers) {
                 Verdict::Elected => flushed[0],

@@ -242,8 +242,9 @@ impl World {
         let asked = (0..3).filter(|other| *other != node && election.asks(NODES[*other]));
         let answers: Answers =
             asked.map(|other| (NODES[other].to_owned(), answer(other))).collect();
-        let received = self.servers[node].wal.position();
-        election.judge(&Candidate { own: NODES[node].to_owned(), received }, &answers)
+        let (own, wal) = (NODES[node].to_owned(), &self.servers[node].wal);
+        let candidate = Candidate { own, received: wal.position(), newest_timeline: wal.newest() };
+        election.judge(&candidate, &answers)
     }
 
     fn prove(&mut self, node: usize, cib: &Cib) -> Outcome {
