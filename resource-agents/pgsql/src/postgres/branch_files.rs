@@ -29,10 +29,7 @@ impl Postmaster {
     /// The timelines of this node's WAL, oldest first. Without a readable history, the newest one has no ancestors, as
     /// for Postgres. It then has nothing in common with a branch that knows them.
     pub(crate) fn timelines(&self, control: &ControlData) -> Vec<Timeline> {
-        // `pg_rewind` removes the history of a timeline that it drops, but leaves its segments.
-        let mut later = control.timeline()..=newest_with_wal(&self.pgdata);
-        let newest = later.rfind(|timeline| self.history_file(*timeline).exists());
-        let newest = newest.unwrap_or(control.timeline());
+        let newest = newest_with_wal(&self.pgdata).max(control.timeline());
         let history = History::read(&self.history_file(newest)).unwrap_or_default();
         let mut all = Timeline::all(&history, newest);
         all.drain(..all.len().saturating_sub(TIMELINES));

@@ -95,6 +95,18 @@ fn a_member_that_is_behind_gets_what_the_most_advanced_holds_before_it_is_promot
     cluster.act("pg02", "promote").with(1).reason_has("pg03 may");
 }
 
+#[test]
+fn a_segment_that_pg_rewind_has_left_does_not_put_a_member_ahead() {
+    let cluster = three();
+    let segment = cluster.sql("pg01", "select redo_wal_file from pg_control_checkpoint()");
+    let wal = |node: &str| cluster.data(node).join("pg_wal");
+    let dropped = format!("00000003{}", &segment[8..]);
+    cluster.copy(&wal("pg01").join(&segment), &wal("pg03").join(dropped));
+    lost_with_pg03_behind(&cluster);
+    cluster.act("pg03", "promote").with(0);
+    assert_eq!(cluster.sql("pg03", "select count(*) from acknowledged"), "1000");
+}
+
 /// The CIB of the others would replace that of the candidate, and then no node would have a claim.
 #[test]
 fn a_candidate_whose_claim_no_other_node_has_seen_ends_no_other_claim() {
