@@ -12,9 +12,10 @@ use crate::{
     setup::{
         SetupOptions,
         error::SetupError,
-        etcd_access, node,
+        node,
         plan::{Plan, Signer, draft::Draft, finish::Parts},
         record::Record,
+        store_access,
     },
     store::Store,
     tls::issue::{self, Pair, Validity},
@@ -92,27 +93,27 @@ async fn find_etcd(
     user: &Identity,
     lacking: Option<String>,
 ) -> Result<Arc<Store>, SetupError> {
-    let password = draft.place.file(etcd_access::PASSWORD);
+    let password = draft.place.file(store_access::PASSWORD);
     if password.exists() {
-        draft.found.etcd.username = etcd_access::user_of(&draft.config()?.etcd);
+        draft.found.etcd.username = store_access::user_of(&draft.config()?.etcd);
         draft.found.etcd.password_file = password;
     }
     let section = draft.config()?.etcd;
-    let store = etcd_access::connect(&section, user).await?;
+    let store = store_access::connect(&section, user).await?;
     match (store.get(CLUSTER).await, lacking) {
         (Ok(_), _) => {}
-        (Err(error), _) if section.username.is_empty() && etcd_access::wants_user(&error) => {
+        (Err(error), _) if section.username.is_empty() && store_access::wants_user(&error) => {
             return Err(SetupError::NoRole {
-                commands: etcd_access::role_commands(&section, &draft.place, &user.name),
+                commands: store_access::role_commands(&section, &draft.place, &user.name),
             });
         }
         (Err(_), Some(why)) => {
-            let (nodes, commands) = etcd_access::etcd_commands(&draft.nodes);
+            let (nodes, commands) = store_access::etcd_commands(&draft.nodes);
             return Err(SetupError::NoEtcd { why, file: draft.place.config(), nodes, commands });
         }
         (Err(error), None) => return Err(error.into()),
     }
-    if let Some(endpoints) = etcd_access::all_members(&store, &section, user).await {
+    if let Some(endpoints) = store_access::all_members(&store, &section, user).await {
         draft.found.etcd.endpoints = endpoints;
     }
     Ok(store)

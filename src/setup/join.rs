@@ -23,11 +23,11 @@ use crate::{
     setup::{
         SetupOptions,
         error::SetupError,
-        etcd_access,
         init::Work,
         node,
         plan::{Signer, draft::Draft, finish::Parts},
         record::Record,
+        store_access,
     },
     store::{Store, upgrade::Stored},
     tls::issue,
@@ -148,7 +148,7 @@ async fn reach_etcd(
     let (name, password) = login.unzip();
     section.username = name.unwrap_or_default();
     if let Some(password) = password.filter(|_| given.password_file.as_os_str().is_empty()) {
-        section.password_file = draft.place.file(etcd_access::PASSWORD);
+        section.password_file = draft.place.file(store_access::PASSWORD);
         files.push(NewFile::secret(section.password_file.clone(), password));
     }
     if let Some(ca) = ca.filter(|_| given.ca_file.as_os_str().is_empty()) {
@@ -177,7 +177,7 @@ async fn reach_etcd(
     let private = user.during(copy).await.map_err(MachineError::Switch)??;
     draft.files.extend(files);
     let reached = async {
-        let store = etcd_access::connect(&section, user).await?;
+        let store = store_access::connect(&section, user).await?;
         Ok::<_, SetupError>((store.get(CLUSTER).await, store))
     };
     let reached = reached.await;
@@ -186,8 +186,11 @@ async fn reach_etcd(
     match answer {
         Ok(_) => Ok(store),
         Err(error) if shows_certificate && section.cert_file.as_os_str().is_empty() => {
-            let commands =
-                etcd_access::certificate_commands(&draft.place, &draft.found.node.name, &user.name);
+            let commands = store_access::certificate_commands(
+                &draft.place,
+                &draft.found.node.name,
+                &user.name,
+            );
             Err(SetupError::NoClientCertificate { why: chain(&error).to_string(), commands })
         }
         Err(error) => Err(error.into()),

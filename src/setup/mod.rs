@@ -5,7 +5,6 @@
 
 pub(crate) mod apply;
 pub mod error;
-mod etcd_access;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
@@ -14,6 +13,7 @@ pub mod owners;
 pub(crate) mod plan;
 mod pooler;
 pub mod record;
+mod store_access;
 pub(crate) mod undo;
 mod units;
 pub(crate) mod upgrade;

@@ -17,7 +17,7 @@ use crate::{
     machine::{MachineError, place::Place, systemd::systemctl},
     manager::profile,
     setup::{
-        error::SetupError, etcd_access, leave::last_clients::LastClients, record::Record,
+        error::SetupError, leave::last_clients::LastClients, record::Record, store_access,
         units::STAND_IN,
     },
     wiring,
@@ -115,7 +115,7 @@ async fn leave_cluster(
     config: &Config,
     user: &Identity,
 ) -> Result<(), SetupError> {
-    let (store, own) = (etcd_access::connect(&config.etcd, user).await?, &record.machine);
+    let (store, own) = (store_access::connect(&config.etcd, user).await?, &record.machine);
     store.remove_machine(&own.name).await?;
     if own.is_node() {
         let is_other =

@@ -16,12 +16,11 @@ use crate::{
     model::Attempt,
     setup::{
         error::SetupError,
-        etcd_access,
         leave::last_clients::LastClients,
         node,
         pooler::{edit::Adopted, file_check},
         record::Record,
-        undo,
+        store_access, undo,
         units::{self, HAND_OVER},
     },
     store::{
@@ -68,7 +67,7 @@ impl Leaver {
             record.config.1 = sha256(old);
         }
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
-        let store = etcd_access::connect(&config.etcd, &user).await?;
+        let store = store_access::connect(&config.etcd, &user).await?;
         Ok(Self { place, config, record, user, store })
     }
 
@@ -182,7 +181,7 @@ impl Leaver {
             return;
         }
         let (ca, password) =
-            (&self.config.api.ca_directory, self.place.file(etcd_access::PASSWORD));
+            (&self.config.api.ca_directory, self.place.file(store_access::PASSWORD));
         record.changes.created.retain(|it| !it.starts_with(ca));
         let (ca, path) = (ca.display(), password.display());
         notes.push(format!("nobody renews certificates any more; the CA stays in {ca}"));
@@ -202,8 +201,8 @@ impl Leaver {
             record
                 .changes
                 .created
-                .extend(has_joined.then(|| self.place.file(etcd_access::PASSWORD)));
-            *commands = etcd_access::removal_commands(&self.config.etcd, &self.place.directory());
+                .extend(has_joined.then(|| self.place.file(store_access::PASSWORD)));
+            *commands = store_access::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
             notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
