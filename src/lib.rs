@@ -12,6 +12,7 @@ pub mod event_command;
 pub mod events;
 pub mod exit;
 mod haproxy;
+pub mod http_client;
 pub mod machine;
 pub mod manager;
 pub mod metrics;

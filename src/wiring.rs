@@ -14,14 +14,19 @@ use crate::{
         self, Config,
         load::{ConfigError, Inputs},
     },
+    http_client::HttpClientError,
     manager::profile,
+    model::StoreKind,
     pgbouncer::Console,
     store::{
         Store,
+        consul::Consul,
+        document::Document,
         etcd::{
             Etcd, EtcdOptions,
             tls::{Tls, TlsError},
         },
+        kubernetes::Kubernetes,
     },
     tls::{CertificateFiles, Certificates},
 };
@@ -36,11 +41,14 @@ pub enum PartsError {
     File(#[from] FileError),
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error(transparent)]
+    Client(#[from] HttpClientError),
 }
 
 /// Reads the configuration, and lets the cluster manager judge its own settings.
 pub fn load(inputs: &Inputs) -> Result<Config, ConfigError> {
     let config = inputs.load()?;
+    config.store.use_for_hints();
     let problems = profile::of(config.manager).problems(&config);
     if problems.is_empty() {
         Ok(config)
@@ -93,8 +101,17 @@ pub(crate) fn node_name(config: &Config) -> Result<String, PartsError> {
 }
 
 /// # Errors
-/// If a secret or a certificate cannot be read. This does not connect to etcd yet.
-pub(crate) fn store(config: &Config) -> Result<Arc<Store>, PartsError> {
+/// If a secret or a certificate cannot be read. This does not connect yet.
+pub fn store(config: &Config) -> Result<Arc<Store>, PartsError> {
+    let document = match config.store {
+        StoreKind::Etcd => return etcd(config),
+        StoreKind::Consul => Document::new(Consul::new(&config.consul)?),
+        StoreKind::Kubernetes => Document::new(Kubernetes::new(&config.kubernetes)),
+    };
+    Ok(Arc::new(Store::new(Arc::new(document), "")))
+}
+
+fn etcd(config: &Config) -> Result<Arc<Store>, PartsError> {
     let etcd = Etcd::new(EtcdOptions {
         endpoints: config.etcd.endpoints.clone(),
         call_timeout: config.etcd.call_timeout.get(),

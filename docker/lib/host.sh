@@ -50,6 +50,19 @@ need_python_tools() {
   cp "$2" "$1/requirements.txt"
 }
 
+# Installs Consul, Kubernetes and Helm from conda-forge into $programs, unless they are there. Debian lacks them.
+need_programs() {
+  local list=$root/.config/programs.txt
+  programs=$root/target/programs
+  if cmp --silent "$list" "$programs/programs.txt"; then return; fi
+  have micromamba || fail "micromamba is missing, which installs Consul and Kubernetes: see https://mamba.readthedocs.io"
+  say "installing Consul, Kubernetes and Helm into target/programs (a minute, once)"
+  rm -rf "$programs"
+  micromamba create --yes --quiet --prefix "$programs" --override-channels --channel conda-forge --file "$list" \
+    > "$work_dir/programs.log" 2>&1 || { tail -n 10 "$work_dir/programs.log" >&2; fail "micromamba has failed; see above"; }
+  cp "$list" "$programs/programs.txt"
+}
+
 # Builds the test runner into target/tools, unless this machine has one that is new enough.
 need_nextest() {
   local wanted

@@ -51,6 +51,11 @@ const DRAIN: Duration = Duration::from_secs(12);
 /// How long running tasks may take to end after a signal.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// How often supervise looks for expired leases, if the store does not end them itself. They can end this much too late.
+const SWEEP: Duration = Duration::from_secs(4);
+/// The same for proxies. There are many, and they are needed for it only while no supervise runs.
+const PROXY_SWEEP: Duration = Duration::from_secs(30);
+
 /// Why a daemon cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DaemonError {
@@ -131,7 +136,7 @@ impl Daemon {
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);
         let store = wiring::store(config);
-        let recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
+        let recovery = recover(&pauser, store.as_ref().ok(), config.call_timeout().get());
         let parts = async {
             let identity = wiring::identity(config).await?;
             Ok::<_, DaemonError>((store?, identity))
@@ -171,6 +176,11 @@ impl Daemon {
             tasks: Tasks::default(),
         };
         daemon.spawn_until_stop("address", follow_address);
+        let interval = if kind == AgentKind::Supervise { SWEEP } else { PROXY_SWEEP };
+        daemon.spawn_until_stop(
+            "store",
+            Arc::clone(&daemon.store).maintain(interval, daemon.log.clone()),
+        );
         daemon.spawn_until_stop("renewal", renewal.run());
         Ok(daemon)
     }

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::{
     agent::fencing::{Gate, LockSeen},
     model::{Attempt, FAILOVER, LOCK},
-    store::{Snapshot, lock},
+    store::{Snapshot, Store, StoreError, lock},
 };
 
 /// An agent's only [`Gate`], which rejects stale fencing tokens. All code that accepts tokens shares it.
@@ -17,6 +17,15 @@ pub struct SharedGate(Arc<Mutex<Gate>>);
 impl SharedGate {
     pub fn lock(&self) -> MutexGuard<'_, Gate> {
         self.0.lock()
+    }
+
+    /// Reads `keys`, which must include the lock, for a loop that polls. The answer is only [recent](Store::recent), unless
+    /// a failover is known to run.
+    pub async fn poll(&self, store: &Store, keys: &[&str]) -> Result<Snapshot, StoreError> {
+        let recent = self.lock().current_failover().is_none().then(|| store.recent());
+        let snapshot = recent.as_ref().unwrap_or(store).get_all(keys).await?;
+        self.observe_lock(&snapshot);
+        Ok(snapshot)
     }
 
     /// Remembers who holds the lock. `snapshot` must have been read with the lock's key.

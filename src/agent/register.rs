@@ -1,4 +1,4 @@
-//! Keeps this agent registered in etcd, under a lease.
+//! Keeps this agent registered in the store, under a lease.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -100,7 +100,7 @@ impl Keeper {
     async fn keep(&mut self) {
         let trouble = self.refresh().await.err().map(|error| chain(&error).to_string());
         match (&self.trouble, &trouble) {
-            (None, Some(error)) => warn!(self.log, "cannot register in etcd, trying again";
+            (None, Some(error)) => warn!(self.log, "cannot register in the store, trying again";
                 "event" => "register.write.fail", "error" => error),
             (Some(_), None) => info!(self.log, "registration works again";
                 "event" => "register.write.mend"),
@@ -117,7 +117,7 @@ impl Keeper {
         };
         let mut own = self.own.borrow().clone();
         let key = own.key();
-        let found = self.store.get(&key).await?;
+        let found = self.store.recent().get(&key).await?;
         let clash = found.as_ref().filter(|found| !lease.owns(found));
         let clash = clash.filter(|_| self.moved_at.is_none_or(|at| at.elapsed() > self.ttl));
         let clash = clash.and_then(|found| other(found, &own));
@@ -143,7 +143,7 @@ impl Keeper {
             readers.understand(&own.kind).map_err(RegisterError::TooOld)?;
         }
         lease.register(&key, value).await?;
-        info!(self.log, "registered in etcd"; "event" => "register.write", "key" => key);
+        info!(self.log, "registered in the store"; "event" => "register.write", "key" => key);
         Ok(())
     }
 

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    model::{AgentKind, Check, ClusterView, Finding, Machine, Registration, expected},
+    model::{
+        AgentKind, Check, ClusterView, Finding, Machine, Registration, expected,
+        platform::agent_remedy,
+    },
     rpc::agent::Agent,
 };
 
@@ -92,7 +95,10 @@ pub(super) fn missing(node: &str, kind: AgentKind) -> Finding {
         AgentKind::Proxy => (Check::ProxyMissing, ", so its PgBouncer does not follow the primary"),
     };
     let words = format!("no `pgcm {kind}` of {node} was found{harm}");
-    check.refuse(words, format!("start it there: systemctl enable --now pgcm-{kind}; if that machine has not joined yet, run `pgcm join` instead")).on(node)
+    let remedy = format!(
+        "start it there: systemctl enable --now pgcm-{kind}; if that machine has not joined yet, run `pgcm join` instead"
+    );
+    check.refuse(words, agent_remedy(Some(node), remedy)).on(node)
 }
 
 #[cfg(test)]

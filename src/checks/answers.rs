@@ -4,6 +4,7 @@ use crate::{
     manager::profile::{Advice, Profile},
     model::{
         AgentKind, Check, ClusterView, Component, Finding, Quality, Registration, ReportedFinding,
+        StoreKind, platform::agent_remedy,
     },
     rpc::{
         PeerError,
@@ -110,8 +111,8 @@ error.to_string(),
 ),
 _ => Check::AgentHealth.refuse(
 error.to_string(),
-"see its log there (journalctl -u pgcm-supervise -u pgcm-proxy), or start it again. If its machine is gone \
-             for good, its registration expires by itself",
+agent_remedy(None, "see its log there (journalctl -u pgcm-supervise -u pgcm-proxy), or start it again. If its machine is gone \
+             for good, its registration expires by itself"),
 ),
 }
 }
@@ -129,7 +130,7 @@ fn unhealthy(component: &Component, manager: &dyn Profile) -> Option<Finding> {
         Check::ClusterHealth | Check::ManagerHealth => look,
         Check::PostgresHealth => format!("look at the log of Postgres there, and {look}"),
         Check::PgbouncerHealth => "look at the logs of PgBouncer and of `pgcm proxy` there".into(),
-        Check::EtcdHealth => "look at: etcdctl endpoint status --cluster".into(),
+        Check::EtcdHealth => format!("look at: {}", StoreKind::for_hints().status_command()),
         _ => "look at its log".into(),
     };
     Some(Finding { remedy, ..finding })

@@ -12,6 +12,7 @@ use crate::{
         ShownFailure, Verdict,
         agent_status::CLAIMS,
         clocks::{furthest_apart, notable},
+        platform::agent_remedy,
     },
 };
 
@@ -73,7 +74,7 @@ fn unpublished(seen: &Seen) -> Finding {
     }
     Check::NoPrimary.refuse(
         "no primary is published, because no `pgcm supervise` is registered",
-        "run on every Postgres node: systemctl enable --now pgcm-supervise",
+        agent_remedy(None, "run on every Postgres node: systemctl enable --now pgcm-supervise"),
     )
 }
 

@@ -8,12 +8,13 @@ use clap::{
 };
 
 use crate::{
-    cli::{failover_args, setup_args, upgrade_args},
+    cli::{failover_args, setup_args, store, upgrade_args},
     config::{
         Postgres,
         ancestor::{given::Given, keys::KEYS},
         load::{DEFAULT_PATH, Inputs},
         section::Span,
+        variables,
     },
     exit::Exit,
     report::status::question::Question,
@@ -59,7 +60,14 @@ pub fn parse() -> (Command, Inputs) {
         Some(Given::flag(key, name, value))
     }));
     let is_named = matches.value_source("config_file") == Some(ValueSource::CommandLine);
-    (cli.command, Inputs { file: is_named.then_some(cli.config_file), old })
+    (
+        cli.command,
+        Inputs {
+            file: is_named.then_some(cli.config_file),
+            old,
+            variables: variables::of_environment(),
+        },
+    )
 }
 
 #[derive(Debug, Subcommand)]
@@ -78,7 +86,7 @@ pub enum Command {
 
     /// Remove pgcm from this machine, or stop expecting a machine that is gone
     ///
-    /// PgBouncer gets its old lines back, or the address of the present primary. The last machine also cleans etcd. Exit
+    /// PgBouncer gets its old lines back, or the address of the present primary. The last machine also cleans the store. Exit
     /// codes: as for `pgcm init`, and 5 if the lock is held elsewhere.
     Leave(setup_args::Leave),
 
@@ -98,17 +106,17 @@ pub enum Command {
     #[command(visible_alias = "clone")]
     Rebuild(setup_args::Rebuild),
 
-    /// Publish the primary in etcd and serve the API; runs on every Postgres node
+    /// Publish the primary in the store and serve the API; runs on every Postgres node
     ///
     /// Reads the state of the cluster from its manager. If this node runs the primary and has quorum, it
-    /// publishes the address under `/master` and the state of the cluster under `/cluster`. If etcd or the cluster
+    /// publishes the address under `/master` and the state of the cluster under `/cluster`. If the store or the cluster
     /// manager does not answer, Postgres and PgBouncer keep running unchanged. Stops on SIGTERM.
     Supervise,
 
     /// Keep PgBouncer pointed at the primary; runs on every machine with a PgBouncer
     ///
     /// When the primary changes, it renders the templates, reloads PgBouncer and verifies that PgBouncer uses the new
-    /// primary. While etcd does not name the primary, it asks the nodes. Stops on SIGTERM.
+    /// primary. While the store does not name the primary, it asks the nodes. Stops on SIGTERM.
     Proxy,
 
     /// Follow the primary while `pgcm proxy` is stopped; the unit pgcm-stand-in runs this
@@ -130,7 +138,7 @@ pub enum Command {
     ///
     /// This is a planned failover (switchover). Queries wait at every PgBouncer while the cluster manager moves the
     /// primary, at most `--pause-expiry`; no query fails. Ctrl-C stops the move and undoes it. Exit codes: 0 moved; 3
-    /// etcd did not answer; 4 checks failed, nothing changed; 5 lock held elsewhere; 6 stopped, everything undone; 7
+    /// the store did not answer; 4 checks failed, nothing changed; 5 lock held elsewhere; 6 stopped, everything undone; 7
     /// stopped, manual action required.
     #[command(visible_alias = "switchover")]
     Failover(failover_args::Failover),
@@ -148,13 +156,13 @@ pub enum Command {
     /// Each standby first leaves the pools for reads, and stops being the synchronous one. A planned failover restarts the
     /// primary. To lower a setting such as `max_connections`, the primary restarts first, in place, while queries wait. The
     /// next step begins only when the cluster is whole. After a failure, the same command continues where it stopped. Exit
-    /// codes: 0 done; 3 etcd did not answer; 4 refused, nothing changed; 5 lock held elsewhere; 6 stopped, the cluster is
+    /// codes: 0 done; 3 the store did not answer; 4 refused, nothing changed; 5 lock held elsewhere; 6 stopped, the cluster is
     /// whole; 7 stopped, the cluster is not whole.
     Restart(failover_args::Restart),
 
     /// Move to a new major version of Postgres without dropping clients, with a way back
     ///
-    /// See docs/guides/upgrade.md. Exit codes: 0 done; 3 etcd or Postgres did not answer; 4 checks failed, or rows differ; 5
+    /// See docs/guides/upgrade.md. Exit codes: 0 done; 3 the store or Postgres did not answer; 4 checks failed, or rows differ; 5
     /// lock held elsewhere; 6 stopped, clients are where they were; 7 stopped, manual action required.
     Upgrade(upgrade_args::Upgrade),
 
@@ -167,21 +175,27 @@ pub enum Command {
 
     /// Show the primary, its standbys, and the health of every agent
     ///
-    /// Reads etcd and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 etcd
+    /// Reads the store and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 the store
     /// did not answer, or refused; 4 with `--check` no.
     Status(Status),
 
     /// Find what is wrong or missing, and say what to do, in the right order
     ///
     /// Works on every machine with a configuration, also before the other parts exist. Checks the configuration and
-    /// etcd. Then it asks every agent, as `status` and `failover --dry-run` do. Changes nothing. Exit codes: 0 nothing
-    /// found; 2 invalid configuration; 3 etcd did not answer, or refused; 4 something found.
+    /// the store. Then it asks every agent, as `status` and `failover --dry-run` do. Changes nothing. Exit codes: 0 nothing
+    /// found; 2 invalid configuration; 3 the store did not answer, or refused; 4 something found.
     Doctor(Doctor),
 
     /// Show past changes of the primary, planned and unplanned, newest first
     ///
-    /// Reads etcd. Changes nothing. Exit codes: 0 shown; 3 etcd did not answer, or refused.
+    /// Reads the store. Changes nothing. Exit codes: 0 shown; 3 the store did not answer, or refused.
     History(History),
+
+    /// Read or delete single keys in the store, whichever it is
+    ///
+    /// Exit codes: 0 done; 3 the store did not answer, or refused; 4 there is no such key.
+    #[command(subcommand)]
+    Store(store::Action),
 
     /// Run a command while holding the failover lock, so that no other planned failover can start
     ///

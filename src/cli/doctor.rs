@@ -13,7 +13,11 @@ use crate::{
     config::Config,
     events::journal,
     exit::Exit,
-    model::{AGENTS, AgentStatus, Check, Finding, Quality, ReportedFinding, expected::Expected},
+    model::{
+        AGENTS, AgentStatus, Check, Finding, Quality, ReportedFinding, StoreKind,
+        expected::Expected,
+        platform::{self, agent_remedy},
+    },
     operation::{context::Context, failover, options::OperationOptions},
     report::{
         doctor::{Diagnosis, causes},
@@ -24,7 +28,7 @@ use crate::{
     wiring,
 };
 
-const NEXT: &str = "the agents and the cluster. Go on in this order: the configuration and the certificates, etcd, \
+const NEXT: &str = "the agents and the cluster. Go on in this order: the configuration and the certificates, the store, \
                     Postgres with its cluster manager, pgcm-supervise on every Postgres node, pgcm-proxy on every \
                     machine with a PgBouncer. Then run `pgcm doctor` again";
 const ONLY_ANSWERS: &str = "the agents and the cluster, because the certificate of this machine was created with \
@@ -79,14 +83,20 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
     let agents: Vec<&str> = agents.filter(|name| Expected::parse(name).is_some()).collect();
     if config.failover.endpoints.is_empty() {
         if agents.is_empty() {
-            let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows it";
+            let words = "no agent of pgcm is registered, so no primary is published and no PgBouncer follows it";
             let remedy = "run `pgcm init` and `pgcm join`, or else `systemctl enable --now` for pgcm-supervise on every \
                  Postgres node, and for pgcm-proxy on every machine with a PgBouncer. If you did, \
                  `journalctl -u pgcm-supervise` says why it fails";
-            found.push(ReportedFinding::from(Check::AgentMissing.refuse(words, remedy)));
+            found.push(ReportedFinding::from(
+                Check::AgentMissing.refuse(words, agent_remedy(None, remedy)),
+            ));
             return Some(NEXT);
         }
-        if config.failover.expected_agents.is_empty() && snapshot.machines().is_empty() {
+        // The names of pods change, and their entrypoint starts a dead proxy again.
+        if config.store != StoreKind::Kubernetes
+            && config.failover.expected_agents.is_empty()
+            && snapshot.machines().is_empty()
+        {
             found.push(ReportedFinding::from(unlisted(&agents, config)));
         }
     }
@@ -130,7 +140,10 @@ fn unlisted(agents: &[&str], config: &Config) -> Finding {
 
 /// `why` etcd does not answer.
 fn silent(why: &str) -> ReportedFinding {
-    let words = format!("{why}. Until etcd answers, no new primary is published");
-    let remedy = "start it, or correct the section [etcd] of pgcm's configuration";
+    let words = format!("{why}. Until {} answers, no new primary is published", platform::store());
+    let remedy = format!(
+        "start it, or correct the section [{}] of pgcm's configuration",
+        StoreKind::for_hints().section()
+    );
     ReportedFinding::from(Check::Etcd.refuse(words, remedy))
 }

@@ -26,6 +26,7 @@ pub mod show_config;
 pub mod status;
 mod stop_hook;
 mod stop_pgbouncer;
+pub mod store;
 pub mod text;
 mod token;
 mod upgrade;
@@ -83,6 +84,7 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::Status(args) => configured(inputs, First, status::run, args),
         Command::Doctor(args) => configured(inputs, Warnings::None, doctor::run, args),
         Command::History(args) => configured(inputs, First, history::run, args),
+        Command::Store(action) => configured(inputs, First, store::run, action),
         Command::WithLock(args) => return with_lock::run(inputs, args),
         Command::ShowConfig => Ok(show_config::run(inputs)),
         Command::Config { .. } => Ok(show_config::in_effect(inputs)),

@@ -15,8 +15,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 /// Adds the files that a service cannot use: an error if the service is enabled or runs, and a hint if it is only installed.
 pub(super) async fn add_denied(config: &Config, found: &mut Examined) {
-    let Config { etcd, api, postgres, .. } = config;
-    let mut both = vec![&*etcd.password_file, &etcd.ca_file, &etcd.cert_file, &etcd.key_file];
+    let (Config { api, postgres, .. }, servers) = (config, config.servers());
+    let mut both = Vec::from(servers.files());
     both.extend([
         &*api.ca_file,
         &api.certificate_file,

@@ -153,7 +153,7 @@ fn last_words(plan: &Plan, Joined { missing, for_haproxy, haproxy_error }: &Join
 
 /// Prints a token for each role, if this machine can make them.
 async fn invite(place: &Place) -> CommandResult {
-    let config = wiring::load(&Inputs { file: Some(place.config()), old: Vec::new() });
+    let config = wiring::load(&Inputs::of_file(place.config()));
     let config = config.or_complain(Exit::Usage)?;
     if config.api.ca_directory.as_os_str().is_empty() {
         return Ok(Exit::Done);
@@ -215,7 +215,7 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> CommandRe
             left.map_err(|error| if has_begun() { unfinished(&error) } else { refused(error) })?;
         let rest = left
             .commands
-            .map(|it| format!("\nTo remove pgcm's user from etcd, paste this:\n\n{it}"));
+            .map(|it| format!("\nTo remove pgcm's login from the store, paste this:\n\n{it}"));
         Ok(say(format_args!("This machine has left.\n{}", rest.unwrap_or_default()), Exit::Done))
     };
     alone(args.consent, Box::pin(command)).await

@@ -21,7 +21,7 @@ use crate::{
     exit::Exit,
     machine::place::Place,
     model::{
-        Check,
+        Check, StoreKind,
         upgrade::{Side, Stuck},
     },
     operation::upgrade::{
@@ -34,10 +34,17 @@ use crate::{
 
 /// For a switch that `abort` makes.
 const ATTEMPTS: u32 = 3;
-/// How long etcd may take to delete a key whose lease has ended.
-const EXPIRY: Duration = Duration::from_secs(3);
+/// How long the store may take to delete a key whose lease has ended.
+const EXPIRY: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> CommandResult {
+    if config.store == StoreKind::Kubernetes {
+        aside(
+            "pgcm makes no major upgrade in Kubernetes, because it would have to start a second cluster with systemd; use \
+             your operator's upgrade, or logical replication to a new cluster",
+        );
+        return Err(Exit::Refused);
+    }
     if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
         aside(format_args!(
             "the check `{name}` cannot be overridden; docs/reference/checks.md lists those that can"

@@ -22,6 +22,7 @@ use crate::{
     },
     config::Config,
     exit::Exit,
+    model::platform,
     report::status::gather::{Answers, ask_all, read},
     rpc::PeerOptions,
     shutdown::signalled,
@@ -120,7 +121,11 @@ async fn picture(
 /// What is shown instead of the status while etcd does not answer.
 pub fn failure(output: Output, error: &str) -> String {
     match output {
-        Output::Text => wrapped(&format!("etcd does not answer: {error}"), 4, terminal().columns),
+        Output::Text => wrapped(
+            &format!("{} does not answer: {error}", platform::store()),
+            4,
+            terminal().columns,
+        ),
         Output::Json => serde_json::json!({ "error": error }).to_string(),
     }
 }

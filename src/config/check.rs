@@ -1,11 +1,13 @@
 //! Checks of the settings and of the relations between them. Each message says what to do.
 
+mod store;
+
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 
 use pgcm_system::address::OwnAddress;
 
 use crate::{
-    config::{Config, Etcd, EventCommand, TemplateFile, section::Span},
+    config::{Config, EventCommand, TemplateFile, section::Span},
     model::expected::Expected,
 };
 
@@ -16,8 +18,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     addresses(config, &mut found);
     names(config, &mut found);
     templates(config, &mut found);
-    etcd(&config.etcd, &mut found);
-
+    store::problems(config, &mut found);
     remote_postgres(config, &mut found);
     events(config, &mut found);
     found
@@ -28,7 +29,9 @@ pub(super) const CEILING: Duration = Duration::from_secs(600);
 
 fn limits(config: &Config, found: &mut Vec<String>) {
     let failover = &config.failover;
-    let positive: [(&str, Span); 20] = [
+    let positive: [(&str, Span); 22] = [
+        ("consul.call-timeout", config.consul.call_timeout),
+        ("kubernetes.call-timeout", config.kubernetes.call_timeout),
         ("etcd.call-timeout", config.etcd.call_timeout),
         ("pacemaker.poll-interval", config.pacemaker.poll_interval),
         ("pacemaker.command-timeout", config.pacemaker.command_timeout),
@@ -80,7 +83,7 @@ fn limits(config: &Config, found: &mut Vec<String>) {
     for (key, span) in leases {
         if span.get().as_secs() < 2 {
             found.push(format!(
-                "{key} is {span}; it must be at least 2s, because etcd counts leases in seconds"
+                "{key} is {span}; it must be at least 2s, because the store counts leases in seconds"
             ));
         }
     }
@@ -245,62 +248,5 @@ fn events(config: &Config, found: &mut Vec<String>) {
                  of failover.health-check-timeout ({checks}), in which all checks must end"
             ));
         }
-    }
-}
-
-fn etcd(etcd: &Etcd, found: &mut Vec<String>) {
-    if etcd.endpoints.is_empty() {
-        found.push("etcd.endpoints is empty; name at least one member's client URL".to_owned());
-    }
-    for endpoint in &etcd.endpoints {
-        if endpoint.contains('@') {
-            // The URL is not quoted, because errors that name the member are sent to other machines.
-            found.push(
-                "etcd.endpoints has a URL with a user or password in it; give them as etcd.username and \
-                 etcd.password-file"
-                    .to_owned(),
-            );
-        } else if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
-            found.push(format!(
-                "etcd.endpoints has `{endpoint}`; give a URL such as http://pg01:2379"
-            ));
-        }
-    }
-    let namespace = &etcd.namespace;
-    if !namespace.starts_with('/') || namespace.len() < 2 || namespace.ends_with('/') {
-        found.push(format!(
-            "etcd.namespace is `{namespace}`; it must start with a slash and must not end with one, such as /postgres"
-        ));
-    }
-    let below = etcd.primary_key.strip_prefix(&format!("{namespace}/")).unwrap_or_default();
-    let first = below.split('/').next().unwrap_or_default();
-    if ["agents", "cluster", "events", "failover", "history", "machines"].contains(&first) {
-        found.push(format!(
-            "etcd.primary-key is `{}`, but pgcm keeps other values in {namespace}/{first}; give another key",
-            etcd.primary_key
-        ));
-    }
-    let given = |path: &Path| !path.as_os_str().is_empty();
-    let secure = |endpoint: &String| endpoint.starts_with("https://");
-    if etcd.endpoints.iter().any(secure) {
-        if !etcd.endpoints.iter().all(secure) {
-            found.push("etcd.endpoints has http:// and https://; give all as https://".to_owned());
-        }
-        if !given(&etcd.ca_file) {
-            found.push(
-                "etcd.endpoints has https://, but etcd.ca-file is empty; name the file of the CA that signed \
-                 the members' certificates, or the system's, such as /etc/ssl/certs/ca-certificates.crt"
-                    .to_owned(),
-            );
-        }
-    } else if given(&etcd.ca_file) || given(&etcd.cert_file) {
-        found.push(
-            "etcd.ca-file and etcd.cert-file are for https://, but etcd.endpoints has http://"
-                .to_owned(),
-        );
-    }
-    if given(&etcd.cert_file) != given(&etcd.key_file) {
-        found
-            .push("etcd.cert-file and etcd.key-file need each other; give both or none".to_owned());
     }
 }

@@ -16,7 +16,7 @@ use crate::config::{
     check, earlier,
     explain::explain,
     source::Source,
-    typed,
+    typed, variables,
 };
 
 /// The configuration file if `--config-file` is not given.
@@ -30,6 +30,8 @@ pub enum ConfigError {
     Read(FileError),
     #[error("{path} is not a valid configuration: {reason}")]
     Parse { path: PathBuf, reason: String },
+    #[error("the variable {name} is not valid: {reason}")]
+    Variable { name: String, reason: String },
     #[error("{path} has invalid settings: {}", .problems.join("; "))]
     Check { path: PathBuf, problems: Vec<String> },
 }
@@ -40,12 +42,19 @@ pub struct Inputs {
     pub file: Option<PathBuf>,
     /// Variables and flags of pgsql-cluster-manager.
     pub old: Vec<Given>,
+    /// See [`variables`].
+    pub variables: Vec<(String, String)>,
 }
 
 impl Inputs {
-    /// Whether flags or variables configure pgcm as they did pgsql-cluster-manager.
+    /// Nothing but this `file`.
+    pub fn of_file(file: PathBuf) -> Self {
+        Self { file: Some(file), old: Vec::new(), variables: Vec::new() }
+    }
+
+    /// Whether flags or variables configure pgcm, so that it needs no file.
     pub fn replace_a_file(&self) -> bool {
-        self.old.iter().any(Given::replaces_a_file)
+        !self.variables.is_empty() || self.old.iter().any(Given::replaces_a_file)
     }
 
     /// Reads and checks the settings.
@@ -55,10 +64,11 @@ impl Inputs {
     pub fn load(&self) -> Result<Config, ConfigError> {
         let path = self.file.as_deref().unwrap_or(Path::new(DEFAULT_PATH));
         match read(path) {
-            Ok(text) => parse(path, Some(&text), &self.old),
+            Ok(text) => parse_with(path, Some(&text), &self.old, &self.variables),
             Err(error) if !error.is_missing() => Err(ConfigError::Read(error)),
-            // pgsql-cluster-manager needs no file.
-            Err(_) if self.file.is_none() && self.replace_a_file() => parse(path, None, &self.old),
+            Err(_) if self.file.is_none() && self.replace_a_file() => {
+                parse_with(path, None, &self.old, &self.variables)
+            }
             Err(_) => Err(ConfigError::Missing { path: path.to_owned() }),
         }
     }
@@ -69,7 +79,7 @@ impl Inputs {
 /// # Errors
 /// As [`Inputs::load`].
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
-    Inputs { file: Some(path.to_owned()), old: Vec::new() }.load()
+    Inputs::of_file(path.to_owned()).load()
 }
 
 /// Reads a regular file, or what the caller has opened: `/dev/stdin` and the shell's `<(…)`. A named pipe is refused,
@@ -91,18 +101,34 @@ fn read(path: &Path) -> Result<String, FileError> {
 
 /// `file` is the text of the file at `path`, if there is one.
 pub(super) fn parse(path: &Path, file: Option<&str>, old: &[Given]) -> Result<Config, ConfigError> {
+    parse_with(path, file, old, &[])
+}
+
+fn parse_with(
+    path: &Path,
+    file: Option<&str>,
+    old: &[Given],
+    variables: &[(String, String)],
+) -> Result<Config, ConfigError> {
     let text = file.unwrap_or_default();
     let wrong = |reason| ConfigError::Parse { path: path.to_owned(), reason };
     let invalid = |error| wrong(explain(text, &error));
     let mut table = DeTable::parse(text).map_err(invalid)?;
     let token = earlier::take_token_file(table.get_mut(), text);
-    let old = Translation::take(table.get_mut(), text, file.is_some(), old).map_err(wrong)?;
+    let old =
+        Translation::take(table.get_mut(), text, file.is_some() || !variables.is_empty(), old)
+            .map_err(wrong)?;
     typed::wrap_lists(table.get_mut());
-    let has_manager = table.get_ref().contains_key("manager");
+    let [has_manager, has_store] = ["manager", "store"].map(|it| table.get_ref().contains_key(it));
     let mut config = Config::deserialize(Deserializer::from(table)).map_err(invalid)?;
     config.source = Source::new(path, text);
     old.apply(&mut config).map_err(wrong)?;
+    for (name, value) in variables {
+        variables::apply(&mut config, name, value)
+            .map_err(|reason| ConfigError::Variable { name: name.clone(), reason })?;
+    }
     typed::tidy(&mut config);
+    config.source.notes.extend(typed::forgotten_store(&config, has_store));
     let tolerated = earlier::tolerate(&mut config);
     let manager = typed::forgotten_manager(&config, has_manager);
     let hidden = typed::hidden_characters(&config);

@@ -11,20 +11,23 @@ pub mod password;
 pub mod render;
 pub mod section;
 pub mod source;
+mod store;
 pub mod typed;
+pub mod variables;
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
+pub use crate::config::store::{Consul, Kubernetes, Servers};
 use crate::{
     config::{
         password::Password,
         section::{Span, millis, secs, section},
         source::{Source, sha256},
     },
-    model::EventKind,
+    model::{EventKind, StoreKind},
 };
 
 /// Debian's or Red Hat's list of public CAs, whichever `exists`.
@@ -38,8 +41,11 @@ pub(crate) fn system_cas(exists: impl Fn(&Path) -> bool) -> &'static Path {
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     pub manager: Manager,
+    pub store: StoreKind,
     pub node: Node,
     pub etcd: Etcd,
+    pub consul: Consul,
+    pub kubernetes: Kubernetes,
     pub pacemaker: Pacemaker,
     pub patroni: Patroni,
     pub postgres: Postgres,
@@ -101,7 +107,7 @@ section! {
 }
 
 section! {
-    /// The store of cluster state.
+    /// etcd as the store, which is the default.
     pub struct Etcd {
         /// Client URLs of all members: all `http://` or all `https://`. pgcm tries them in turn.
         "endpoints" endpoints: Vec<String> = vec!["http://127.0.0.1:2379".to_owned()],
@@ -213,7 +219,7 @@ section! {
 section! {
     /// `pgcm proxy`: files that are rendered for the current primary.
     pub struct Proxy {
-        /// How often proxy reads etcd if no event wakes it.
+        /// How often proxy reads the store if no event wakes it.
         "poll-interval" poll_interval: Span = secs(1),
         /// While the primary is gone, its clients wait for up to this long instead of getting errors. Zero: they get errors at
         /// once. The wait ends earlier if a limit of PgBouncer would disconnect them.
@@ -287,7 +293,7 @@ section! {
         /// Directory with `ca.pem` and `ca.key`. If it is set, this supervise gives certificates to machines with a token,
         /// and renews them. `pgcm init` sets it.
         "ca-directory" ca_directory: PathBuf = PathBuf::new(),
-        /// The registration of an agent in etcd expires this long after the agent died.
+        /// The registration of an agent expires this long after the agent died.
         "registration-ttl" registration_ttl: Span = secs(10),
     }
 }
@@ -305,7 +311,7 @@ section! {
 section! {
     /// `pgcm failover`: the planned failover (switchover).
     pub struct Failover {
-        /// Agents to call, as `host:port`. Empty: the agents registered in etcd.
+        /// Agents to call, as `host:port`. Empty: the agents registered in the store.
         "endpoints" endpoints: Vec<String> = Vec::new(),
         /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more. If one is
         /// slow, that second question gets twice the time.

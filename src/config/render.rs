@@ -13,8 +13,15 @@ pub fn render(config: &Config) -> String {
     comment(&mut out, &["", " The cluster manager: `pacemaker` or `patroni`."]);
     let manager = toml::Value::try_from(config.manager);
     out.push_str(&manager.map(|name| format!("manager = {name}\n")).unwrap_or_default());
+    comment(
+        &mut out,
+        &["", " Where pgcm keeps the state of the cluster: `etcd`, `consul` or `kubernetes`."],
+    );
+    out.push_str(&format!("store = \"{}\"\n", config.store.section()));
     section(&mut out, "node", &config.node);
     section(&mut out, "etcd", &config.etcd);
+    section(&mut out, "consul", &config.consul);
+    section(&mut out, "kubernetes", &config.kubernetes);
     section(&mut out, "pacemaker", &config.pacemaker);
     section(&mut out, "patroni", &config.patroni);
     section(&mut out, "postgres", &config.postgres);

@@ -12,7 +12,8 @@ use tonic::transport::Uri;
 use crate::config::{Config, Manager, Patroni, source::Note};
 
 /// Lists that other programs take as one text with commas.
-const LISTS: [(&str, &str); 4] = [
+const LISTS: [(&str, &str); 5] = [
+    ("consul", "endpoints"),
     ("etcd", "endpoints"),
     ("failover", "endpoints"),
     ("failover", "expected-agents"),
@@ -35,8 +36,12 @@ pub(super) fn wrap_lists(table: &mut DeTable<'_>) {
 /// Splits the items of lists at commas, and removes spaces around names and URLs.
 pub(super) fn tidy(config: &mut Config) {
     let failover = &mut config.failover;
-    for list in [&mut config.etcd.endpoints, &mut failover.endpoints, &mut failover.expected_agents]
-    {
+    for list in [
+        &mut config.etcd.endpoints,
+        &mut config.consul.endpoints,
+        &mut failover.endpoints,
+        &mut failover.expected_agents,
+    ] {
         *list = list.iter().flat_map(|item| split(item)).collect();
     }
     let sockets = &mut config.pgbouncer.admin_sockets;
@@ -61,9 +66,27 @@ pub(super) fn forgotten_manager(config: &Config, is_named: bool) -> Option<Note>
         .then(|| Note::Warning(words.to_owned()))
 }
 
+/// A warning if a file that does not name its store has the section of another one than etcd.
+pub(super) fn forgotten_store(config: &Config, is_named: bool) -> Option<Note> {
+    let usual = Config::default();
+    let filled = [
+        ("consul", config.consul != usual.consul),
+        ("kubernetes", config.kubernetes != usual.kubernetes),
+    ];
+    let (name, _) =
+        filled.into_iter().find(|it| it.1 && !is_named && config.store == usual.store)?;
+    Some(Note::Warning(format!(
+        "[{name}] is ignored, because the default store is etcd; write store = \"{name}\" in the first line of the file"
+    )))
+}
+
 /// Warnings for names that are not what they seem to be. All machines may have the same, so they stay as they are.
 pub(super) fn hidden_characters(config: &Config) -> Vec<Note> {
-    let names = [("etcd.namespace", &config.etcd.namespace), ("node.name", &config.node.name)];
+    let names = [
+        ("etcd.namespace", &config.etcd.namespace),
+        ("consul.namespace", &config.consul.namespace),
+        ("node.name", &config.node.name),
+    ];
     let warning = |(key, name): (&str, &String)| {
         let what = name.chars().find_map(invisible)?;
         Some(Note::Warning(format!("{key} has {what}; type it again")))
@@ -73,7 +96,8 @@ pub(super) fn hidden_characters(config: &Config) -> Vec<Note> {
 
 /// Values with which a daemon cannot work. The file still loads, because other commands may not need them.
 pub fn unusable(config: &Config) -> Vec<String> {
-    let endpoints = config.etcd.endpoints.iter().map(|url| ("etcd.endpoints", url));
+    let (servers, key) = (config.servers(), format!("{}.endpoints", config.store.section()));
+    let endpoints = servers.endpoints.iter().map(|url| (&*key, url));
     let api = (config.manager == Manager::Patroni).then_some(("patroni.api", &config.patroni.api));
     let is_url = |url: &str| {
         let port = |uri: &Uri| {

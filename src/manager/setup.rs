@@ -27,8 +27,8 @@ pub struct Local {
     pub file: Option<PathBuf>,
     /// The settings that follow from it. All others have their defaults.
     pub found: Config,
-    /// Why it has no etcd to offer, for people.
-    pub without_etcd: Option<String>,
+    /// Why it has no store to offer, for people.
+    pub without_store: Option<String>,
 }
 
 /// How a standby would get a new copy of the primary's data.

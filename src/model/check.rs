@@ -69,7 +69,7 @@ macro_rules! catalogue {
 catalogue! {
     /// Refuses or warns: this machine's settings or files are wrong (`doctor` only).
     Configuration "configuration",
-    /// Refuses: etcd does not answer (`doctor` only).
+    /// Refuses: the store does not answer, whichever it is (`doctor` only).
     Etcd "etcd",
     /// Refuses if etcd is full, and warns from three quarters on.
     EtcdSpace "etcd-space",
@@ -149,6 +149,8 @@ catalogue! {
     EtcdCompaction "etcd-compaction",
     /// Warns: a member of etcd does not work.
     EtcdMembers "etcd-members",
+    /// Warns: pgcm cannot list its leases in Consul or Kubernetes, so the lock of a dead command may stay.
+    StoreLeases "store-leases",
     /// Refuses: the target lacks the files or a preloaded library of an extension.
     Extensions "extensions" Overridable => Promotion,
     /// Warns: the resource has failed before.
@@ -345,7 +347,7 @@ impl Check {
         match name {
             "certificate" => Self::Certificate,
             "constraints" | "quorum" => Self::ClusterHealth,
-            "etcd" => Self::EtcdHealth,
+            "etcd" | "consul" | "kubernetes" => Self::EtcdHealth,
             "patroni" => Self::ManagerHealth,
             "pause" | "pgbouncer" => Self::PgbouncerHealth,
             "postgres" => Self::PostgresHealth,

@@ -1,6 +1,6 @@
 //! The agents that must be registered: the list `failover.expected-agents`, and those of the machines that have joined.
 
-use crate::model::{Check, Finding, Machine};
+use crate::model::{Check, Finding, Machine, platform::agent_remedy};
 
 /// An entry of that list: `pg01/supervise`, or `*.web.apps/proxy >= 2` for machines that come and go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub fn missing(expected: &[String], agents: &[String]) -> Vec<Finding> {
                 "start it there (systemctl enable --now pgcm-{kind}), or see its log (journalctl -u pgcm-{kind}){}",
                 other.unwrap_or_default()
             );
-            ("missing".to_owned(), remedy)
+            ("missing".to_owned(), agent_remedy(Some(host), remedy))
         };
         let words = format!("{entry} is expected (failover.expected-agents) but {how}");
         (count < wanted.least).then(|| Check::AgentExpected.refuse(words, remedy).on(host))

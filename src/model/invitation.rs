@@ -8,6 +8,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::StoreKind;
+
 /// How many hexadecimal digits the pin and the secret of a token have.
 pub const DIGITS: usize = 32;
 
@@ -123,13 +125,17 @@ pub struct Invitation {
     pub web_listen: String,
 }
 
-/// How pgcm reaches its keys in etcd.
+/// How pgcm reaches its keys in the store.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Access {
+    #[serde(default)]
+    pub kind: StoreKind,
+    #[serde(default)]
+    pub datacenter: String,
     pub endpoints: Vec<String>,
     pub namespace: String,
     pub primary_key: String,
-    /// pgcm's own user, and its password.
+    /// pgcm's own user, and its password. Consul's token is a password without a user.
     pub user: Option<(String, String)>,
     /// The CAs of the members, as PEM.
     pub ca: Option<String>,

@@ -20,6 +20,7 @@ pub mod login;
 pub mod machine;
 pub mod observation;
 pub mod operation;
+pub mod platform;
 pub mod prediction;
 pub mod registration;
 pub mod rewind;
@@ -44,6 +45,7 @@ pub use self::{
     login::{Admission, Login, STRANGER},
     machine::{MACHINES, Machine},
     observation::{Member, Observation, UnknownNode, WithoutRequest},
+    platform::StoreKind,
     prediction::Costs,
     registration::{AGENTS, AgentKind, NewerAgent, Registered, Registration},
 };

@@ -56,7 +56,7 @@ pub async fn discover(
                 findings.extend(agent.obstacle());
             }
             Registered::Invalid(_) => {
-                let words = format!("{} in etcd is not a registration", one_line(&entry.key));
+                let words = format!("{} in the store is not a registration", one_line(&entry.key));
                 let remedy = "delete it (a running agent registers again)";
                 findings.push(Check::AgentAddress.refuse(words, remedy));
             }

@@ -96,7 +96,8 @@ pub async fn run(
     let lock = Lock::new(Arc::clone(&store), attempt.clone(), lock_options)
         .borrowing(options.lender.clone());
     let acquire = async {
-        // If etcd does not answer, taking the lock says so.
+        store.expire_abandoned().await;
+        // If the store does not answer, taking the lock says so.
         match shared_namespace(&store).await {
             Ok(Some(finding)) => Err(finding.to_string()),
             _ => Ok(lock.acquire(options.lock_timeout).await),

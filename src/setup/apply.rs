@@ -114,7 +114,7 @@ impl Plan {
             let agent = format!("{}/{kind}", machine.name);
             let is_registered =
                 async || self.store.agents().await.is_ok_and(|all| all.contains(&agent));
-            self.until(*kind, "the daemon has not registered in etcd", is_registered).await?;
+            self.until(*kind, "the daemon has not registered in the store", is_registered).await?;
         }
         if self.nodes.iter().any(|it| it.is_primary && it.name == machine.name) {
             let is_published = async || matches!(self.store.get(MASTER).await, Ok(Some(_)));

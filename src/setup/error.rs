@@ -55,12 +55,16 @@ pub enum SetupError {
     )]
     NoEtcd { why: String, file: PathBuf, nodes: String, commands: String },
     #[error(
-        "pgcm needs a user in etcd. If another node has run `pgcm init`, use `pgcm join` here. Otherwise paste this, and \
+        "pgcm needs {login}. If another node has run `pgcm init`, use `pgcm join` here. Otherwise paste this, and \
              run this command again"
     )]
-    NoRole { commands: String },
+    NoRole { login: &'static str, commands: String },
     #[error(
-        "etcd does not answer ({why}). If it wants a client certificate, paste this, and run this command again"
+        "in Kubernetes, the Helm chart does the work of this command; see docs/guides/kubernetes.md"
+    )]
+    Kubernetes,
+    #[error(
+        "the store does not answer ({why}). If it wants a client certificate, paste this, and run this command again"
     )]
     NoClientCertificate { why: String, commands: String },
     #[error(
@@ -68,11 +72,11 @@ pub enum SetupError {
     )]
     Begun(String),
     #[error(
-        "the etcd at {0} knows no machine of this cluster, or names the primary of another one; correct the section \
-         [etcd] here, or run `pgcm leave` and `pgcm init` again with an etcd that all machines reach"
+        "the {0} knows no machine of this cluster, or names the primary of another one; correct its section \
+         here, or run `pgcm leave` and `pgcm init` again with a store that all machines reach"
     )]
-    OtherEtcd(String),
-    #[error("the etcd at {0} does not know this machine")]
+    OtherStore(String),
+    #[error("the {0} does not know this machine")]
     UnknownHere(String),
     #[error("{}", crate::model::machine::WITHOUT_CA)]
     LostAuthority,
@@ -160,7 +164,7 @@ impl SetupError {
     pub(crate) fn commands(&self) -> Option<&str> {
         match self {
             Self::NoEtcd { commands, .. }
-            | Self::NoRole { commands }
+            | Self::NoRole { commands, .. }
             | Self::NoClientCertificate { commands, .. } => Some(commands),
             _ => None,
         }

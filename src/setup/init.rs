@@ -5,10 +5,10 @@ use std::sync::Arc;
 use pgcm_system::user::Identity;
 
 use crate::{
-    config::{self, load},
+    config::{Servers, load},
     machine::{MachineError, changes::NewFile, place::Place},
     manager::{profile, setup::USER},
-    model::{CLUSTER, Machine},
+    model::{Machine, StoreKind},
     setup::{
         SetupOptions,
         error::SetupError,
@@ -50,27 +50,36 @@ pub(crate) async fn plan(
         return Ok(Work::Done(place, Box::new(record)));
     }
     let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);
-    let (namespace, without_etcd) =
-        (format!("/pgcm/{}", local.cluster.trim_matches('/')), local.without_etcd.clone());
+    let (namespace, without_store) =
+        (format!("pgcm/{}", local.cluster.trim_matches('/')), local.without_store.clone());
     let mut draft = Draft::new(
         Place::free(setup_options.file.as_deref(), &local.cluster)?,
         Some(local),
         identifier,
     )?;
-    let is_given = draft.given()?.etcd.endpoints != config::Etcd::default().endpoints;
-    if is_given {
-        draft.found.etcd = config::Etcd::default();
+    let given = draft.given()?;
+    if given.store == StoreKind::Kubernetes {
+        return Err(SetupError::Kubernetes);
     }
-    if !draft.names_namespace() {
-        draft.found.etcd.namespace = namespace;
+    let is_given = given.servers().endpoints != Servers::usual(given.store).endpoints;
+    let mut servers = draft.found.servers();
+    if is_given || (draft.names(&["store"]) && given.store != servers.kind) {
+        servers = Servers::usual(given.store);
     }
+    if !draft.names(&[servers.kind.section(), "namespace"]) {
+        // Consul's keys begin without a slash.
+        let start = if servers.kind == StoreKind::Etcd { "/" } else { "" };
+        servers.namespace = format!("{start}{namespace}");
+    }
+    let without_store = without_store.filter(|_| !is_given && servers.kind == StoreKind::Etcd);
+    draft.found.set_servers(servers);
     let config = draft.config()?;
     node::test(&config).await?;
     let manager = profile::of(config.manager).setup();
     draft.nodes = manager.nodes(&config).await.map_err(SetupError::Manager)?;
     draft.find_address(&name, None).await?;
     draft.fronts = manager.fronts(&config, &draft.nodes).await;
-    let store = find_etcd(&mut draft, &user, without_etcd.filter(|_| !is_given)).await?;
+    let store = find_store(&mut draft, &user, without_store).await?;
     let authority = find_authority(&mut draft, &store).await?;
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
@@ -88,24 +97,28 @@ pub(crate) async fn plan(
 }
 
 /// Without settings, it tries the etcd of this machine. `lacking` is why the cluster manager has none.
-async fn find_etcd(
+async fn find_store(
     draft: &mut Draft,
     user: &Identity,
     lacking: Option<String>,
 ) -> Result<Arc<Store>, SetupError> {
-    let password = draft.place.file(store_access::PASSWORD);
-    if password.exists() {
-        draft.found.etcd.username = store_access::user_of(&draft.config()?.etcd);
-        draft.found.etcd.password_file = password;
+    let secret_file = store_access::secret_file(&draft.place, draft.found.store);
+    if secret_file.exists() {
+        let username = store_access::user_of(&draft.config()?.servers());
+        draft.found.set_servers(Servers { username, secret_file, ..draft.found.servers() });
     }
-    let section = draft.config()?.etcd;
-    let store = store_access::connect(&section, user).await?;
-    match (store.get(CLUSTER).await, lacking) {
-        (Ok(_), _) => {}
-        (Err(error), _) if section.username.is_empty() && store_access::wants_user(&error) => {
-            return Err(SetupError::NoRole {
-                commands: store_access::role_commands(&section, &draft.place, &user.name),
-            });
+    let config = draft.config()?;
+    let (section, store) = (config.servers(), store_access::connect(&config, user).await?);
+    match (store.check_access().await, lacking) {
+        (Ok(()), _) => {}
+        (Err(error), _) if !section.has_secret() && store_access::wants_user(&error) => {
+            let commands = store_access::role_commands(&section, &draft.place, &user.name);
+            let login = if section.kind == StoreKind::Consul {
+                "a token in Consul"
+            } else {
+                "a user in etcd"
+            };
+            return Err(SetupError::NoRole { login, commands });
         }
         (Err(_), Some(why)) => {
             let (nodes, commands) = store_access::etcd_commands(&draft.nodes);
@@ -113,7 +126,7 @@ async fn find_etcd(
         }
         (Err(error), None) => return Err(error.into()),
     }
-    if let Some(endpoints) = store_access::all_members(&store, &section, user).await {
+    if let Some(endpoints) = store_access::all_members(&store, &config, user).await {
         draft.found.etcd.endpoints = endpoints;
     }
     Ok(store)

@@ -9,14 +9,14 @@ use pgcm_system::{
 };
 
 use crate::{
-    config::{self, Config, load},
+    config::{Config, Servers, load},
     machine::{MachineError, changes::NewFile, place::Place},
     manager::{
         profile,
         setup::{Local, USER},
     },
     model::{
-        CLUSTER, ClusterView,
+        ClusterView, StoreKind,
         invitation::{Access, Invitation, Role, Token},
     },
     rpc::{authority::Authority, pb},
@@ -29,7 +29,7 @@ use crate::{
         record::Record,
         store_access,
     },
-    store::{Store, upgrade::Stored},
+    store::{Store, StoreError, upgrade::Stored},
     tls::issue,
     wiring,
 };
@@ -60,7 +60,7 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
     let Invitation { system_identifier, ca: trusted, store: access, nodes, fronts, web_listen } =
         invitation;
     let (name, is_node) = (applicant.name.clone(), local.is_some());
-    let cluster = access.namespace.rsplit('/').next().unwrap_or_default();
+    let cluster = access.namespace.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let mut draft =
         Draft::new(Place::free(setup_options.file.as_deref(), cluster)?, local, system_identifier)?;
     (draft.nodes, draft.fronts) = (nodes, fronts);
@@ -80,13 +80,13 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
     }
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
-    let store = reach_etcd(&mut draft, access, &user).await?;
+    let store = reach_store(&mut draft, access, &user).await?;
     let Stored { active, passive, .. } = store.upgrade().await?;
     let is_other = |view: &ClusterView| view.system_identifier != draft.system_identifier;
     if store.hosts().await?.is_empty()
         || (active.as_ref().is_some_and(is_other) && passive.as_ref().is_none_or(is_other))
     {
-        return Err(SetupError::OtherEtcd(draft.config()?.etcd.endpoints.join(", ")));
+        return Err(SetupError::OtherStore(draft.config()?.servers().describe()));
     }
     let agents = store.agents().await?;
     let late = draft
@@ -128,41 +128,75 @@ async fn as_node(
     Err(last)
 }
 
-/// Adds the way to etcd to the `draft`, and tries it with copies of its files.
-async fn reach_etcd(
+/// Adds the way to the store to the `draft`. Returns the new files that it names.
+fn adopt_access(draft: &mut Draft, access: Access) -> Result<Vec<NewFile>, SetupError> {
+    let Access { kind, datacenter, endpoints, namespace, primary_key, user, ca, shows_certificate } =
+        access;
+    let mut section =
+        Servers { kind, datacenter, endpoints, namespace, primary_key, ..Servers::default() };
+    let (found, given) = (draft.found.servers_of(kind), draft.given()?.servers_of(kind));
+    let file = |ending: &str| draft.place.file(&format!("{}{ending}", kind.section()));
+    if kind == StoreKind::Consul && draft.found.store == kind {
+        // Each node has its own agent. That of the first node would be gone with that node.
+        section.endpoints = found.endpoints;
+    }
+    if file(".pem").exists() {
+        [section.cert_file, section.key_file] = [".pem", ".key"].map(file);
+    } else if shows_certificate {
+        // A node uses the certificate that its cluster manager has.
+        (section.cert_file, section.key_file) = (found.cert_file, found.key_file);
+    }
+    let (mut files, (name, secret)) = (Vec::new(), user.unzip());
+    section.username = name.unwrap_or_default();
+    if let Some(secret) = secret.filter(|_| given.secret_file.as_os_str().is_empty()) {
+        section.secret_file = store_access::secret_file(&draft.place, kind);
+        files.push(NewFile::secret(section.secret_file.clone(), secret));
+    }
+    if let Some(ca) = ca.filter(|_| given.ca_file.as_os_str().is_empty()) {
+        let own = Some(found.ca_file)
+            .filter(|it| crate::tls::only_certificates(it).is_ok_and(|it| it == ca));
+        section.ca_file = own.clone().unwrap_or(file("-ca.pem"));
+        files.extend(own.is_none().then(|| NewFile::public(section.ca_file.clone(), ca)));
+    }
+    draft.found.set_servers(section);
+    Ok(files)
+}
+
+/// A client of `section`, and whether the store admits it. A machine without a Consul agent gets those of the nodes.
+async fn try_store(
+    draft: &mut Draft,
+    section: &Servers,
+    user: &Identity,
+) -> Result<Result<Arc<Store>, StoreError>, SetupError> {
+    let config = draft.config()?;
+    let store = store_access::connect_to(section, &config, user).await?;
+    let Err(error) = store.check_access().await else { return Ok(Ok(store)) };
+    if let Some(endpoints) = store_access::agents_of_nodes(section, &draft.nodes)
+        && draft.local.is_none()
+        && !draft.names(&["consul", "endpoints"])
+    {
+        let other = Servers { endpoints, ..section.clone() };
+        let store = store_access::connect_to(&other, &config, user).await?;
+        if store.check_access().await.is_ok() {
+            draft.found.consul.endpoints = other.endpoints;
+            return Ok(Ok(store));
+        }
+    }
+    Ok(Err(error))
+}
+
+/// Adds the way to the store to the `draft`, and tries it with copies of its files.
+async fn reach_store(
     draft: &mut Draft,
     access: Access,
     user: &Identity,
 ) -> Result<Arc<Store>, SetupError> {
-    let Access { endpoints, namespace, primary_key, user: login, ca, shows_certificate } = access;
-    let mut section = config::Etcd { endpoints, namespace, primary_key, ..config::Etcd::default() };
-    let own = ["etcd.pem", "etcd.key"].map(|it| draft.place.file(it));
-    if own[0].exists() {
-        [section.cert_file, section.key_file] = own;
-    } else if shows_certificate {
-        // A node uses the certificate that its cluster manager has.
-        (section.cert_file, section.key_file) =
-            (draft.found.etcd.cert_file.clone(), draft.found.etcd.key_file.clone());
-    }
-    let (mut files, given) = (Vec::new(), draft.given()?.etcd);
-    let (name, password) = login.unzip();
-    section.username = name.unwrap_or_default();
-    if let Some(password) = password.filter(|_| given.password_file.as_os_str().is_empty()) {
-        section.password_file = draft.place.file(store_access::PASSWORD);
-        files.push(NewFile::secret(section.password_file.clone(), password));
-    }
-    if let Some(ca) = ca.filter(|_| given.ca_file.as_os_str().is_empty()) {
-        let own = Some(draft.found.etcd.ca_file.clone())
-            .filter(|it| crate::tls::only_certificates(it).is_ok_and(|it| it == ca));
-        section.ca_file = own.clone().unwrap_or(draft.place.file("etcd-ca.pem"));
-        files.extend(own.is_none().then(|| NewFile::public(section.ca_file.clone(), ca)));
-    }
-    draft.found.etcd = section;
-    let mut section = draft.config()?.etcd;
+    let shows_certificate = access.shows_certificate;
+    let files = adopt_access(draft, access)?;
+    let mut section = draft.config()?.servers();
     let copy = async {
         let private = files::private_dir().map_err(MachineError::change(&std::env::temp_dir()))?;
-        for (path, name) in [(&mut section.password_file, "password"), (&mut section.ca_file, "ca")]
-        {
+        for (path, name) in [(&mut section.secret_file, "password"), (&mut section.ca_file, "ca")] {
             let Some(file) = files.iter().find(|it| it.path == *path) else { continue };
             *path = private.path().join(name);
             files::replace_with_mode(
@@ -176,18 +210,14 @@ async fn reach_etcd(
     };
     let private = user.during(copy).await.map_err(MachineError::Switch)??;
     draft.files.extend(files);
-    let reached = async {
-        let store = store_access::connect(&section, user).await?;
-        Ok::<_, SetupError>((store.get(CLUSTER).await, store))
-    };
-    let reached = reached.await;
+    let reached = try_store(draft, &section, user).await;
     user.during(async { drop(private) }).await.map_err(MachineError::Switch)?;
-    let (answer, store) = reached?;
-    match answer {
-        Ok(_) => Ok(store),
+    match reached? {
+        Ok(store) => Ok(store),
         Err(error) if shows_certificate && section.cert_file.as_os_str().is_empty() => {
             let commands = store_access::certificate_commands(
                 &draft.place,
+                section.kind.section(),
                 &draft.found.node.name,
                 &user.name,
             );

@@ -115,7 +115,7 @@ async fn leave_cluster(
     config: &Config,
     user: &Identity,
 ) -> Result<(), SetupError> {
-    let (store, own) = (store_access::connect(&config.etcd, user).await?, &record.machine);
+    let (store, own) = (store_access::connect(config, user).await?, &record.machine);
     store.remove_machine(&own.name).await?;
     if own.is_node() {
         let is_other =

@@ -1,15 +1,19 @@
 //! What a store must be able to do. `tests/integration/store.rs` is the contract.
 //!
-//! Keys are whole here, with their namespace. Every call has a time limit, and never returns outdated values.
+//! Keys are whole here, with their namespace. Every call has a time limit. Only `read_recent` returns outdated values.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
+use slog::Logger;
 use tokio::sync::Notify;
 
 use crate::{
-    model::Finding,
+    model::{Change, Finding},
     store::{Expect, LeaseId, Put, Snapshot, StoreError, Swap},
 };
+
+/// The greatest age of what [`Backend::read_recent`] returns, which it reaches only if a watch has died silently.
+pub const RECENT: Duration = Duration::from_secs(5);
 
 /// The keys to read.
 #[derive(Debug, Clone)]
@@ -39,6 +43,11 @@ pub trait Backend: Send + Sync {
     /// Reads all selected keys at the same revision.
     async fn read(&self, selection: Selection) -> Result<Snapshot, StoreError>;
 
+    /// The same, but it may answer from a copy that a watch keeps up to date. That has all writes of this connection.
+    async fn read_recent(&self, selection: Selection) -> Result<Snapshot, StoreError> {
+        self.read(selection).await
+    }
+
     /// Makes all `writes` at one revision if all conditions in `expect` are met, and otherwise none.
     async fn transact(
         &self,
@@ -46,7 +55,8 @@ pub trait Backend: Send + Sync {
         writes: Vec<Write>,
     ) -> Result<Swap, StoreError>;
 
-    /// Creates a lease. It expires `lifetime` (in whole seconds) after its last renewal, and its keys are then deleted.
+    /// Creates a lease. It expires `lifetime` (in whole seconds) after its last renewal or later, and its keys are then
+    /// deleted.
     async fn grant(&self, lifetime: Duration) -> Result<LeaseId, StoreError>;
 
     /// Renews a lease, and returns how long it is valid from now. `None` if it has expired.
@@ -58,6 +68,31 @@ pub trait Backend: Send + Sync {
     /// Notifies `wake` when the watch has begun, and after each change of a key with this `prefix`. Returns when the watch
     /// has ended.
     async fn watch(&self, prefix: String, wake: &Notify) -> Result<(), StoreError>;
+
+    /// Does at each `interval` what the servers do not do themselves, such as ending leases. Every agent runs it.
+    async fn maintain(&self, _interval: Duration, _log: &Logger) -> Infallible {
+        std::future::pending().await
+    }
+
+    /// Ends the leases that are left because no agent runs. If there are any, that takes their lifetime.
+    async fn expire_abandoned(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Fails if pgcm is known to lack the right to write. Changes nothing.
+    async fn check_write_access(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Removes what the servers still keep for pgcm, if there is no key.
+    async fn remove_if_empty(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Shows a `change` that has ended among the platform's own events, if it has such.
+    async fn announce(&self, _change: &Change) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// What is wrong with the store's own servers, or soon will be. pgcm may read `key`.
     async fn problems(&self, _key: String) -> Vec<Finding> {

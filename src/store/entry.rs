@@ -34,7 +34,8 @@ impl fmt::Display for Revision {
 }
 
 /// The store's name for a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct LeaseId(pub(super) i64);
 
 /// A stored key and its value.

@@ -65,6 +65,14 @@ pub async fn append(
         "key" => key, "error" => reason);
 }
 
+/// Shows a `change` that has ended among the events of the store's platform, best effort.
+pub async fn announce(store: &Store, change: &Change, log: &Logger) {
+    if let Err(error) = store.backend.announce(change).await {
+        warn!(log, "cannot create the event for a change of the primary"; "event" => "history.announce.fail",
+            "error" => %chain(&error));
+    }
+}
+
 /// Writes the entry for a `change` at `unix_ms`, unless it exists.
 pub async fn append_once(store: &Store, unix_ms: u64, change: &Change) -> Result<Swap, StoreError> {
     let key = key(unix_ms);

@@ -49,6 +49,12 @@ impl Store {
     pub async fn clear(&self) -> Result<(), StoreError> {
         let keys = KEYS.map(|key| Write::Delete(key.to_owned()));
         let all = keys.into_iter().chain(PREFIXES.map(|it| Write::DeleteBelow(it.to_owned())));
-        self.transact(&[], all.collect()).await.map(drop)
+        self.transact(&[], all.collect()).await?;
+        self.remove_if_empty().await
+    }
+
+    /// Completes [`Self::clear`], if the lock was held then.
+    pub async fn remove_if_empty(&self) -> Result<(), StoreError> {
+        self.backend.remove_if_empty().await
     }
 }

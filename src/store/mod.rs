@@ -6,9 +6,12 @@
 
 pub mod backend;
 mod cluster;
+pub mod consul;
+pub mod document;
 mod entry;
 pub mod etcd;
 pub mod history;
+pub mod kubernetes;
 pub mod lease;
 pub mod lock;
 mod machines;
@@ -38,6 +41,7 @@ pub enum StoreError {
 }
 
 /// The keys of one namespace. It is cheap to share, and connects at the first call.
+#[derive(Clone)]
 pub struct Store {
     /// Prefix of every key, without a slash at the end.
     namespace: String,
@@ -45,18 +49,31 @@ pub struct Store {
     primary_key: String,
     /// Whether all keys are below [`PASSIVE`].
     is_passive: watch::Sender<bool>,
+    /// See [`Self::recent`].
+    may_lag: bool,
     backend: Arc<dyn Backend>,
 }
 
 impl Store {
     pub fn new(backend: Arc<dyn Backend>, namespace: &str) -> Self {
         let (namespace, primary_key) = (namespace.to_owned(), format!("{namespace}{MASTER}"));
-        Self { namespace, primary_key, is_passive: watch::Sender::new(false), backend }
+        Self {
+            namespace,
+            primary_key,
+            is_passive: watch::Sender::new(false),
+            may_lag: false,
+            backend,
+        }
     }
 
     /// The same connection, which stays in the namespace when this one becomes passive.
     pub fn shared(&self) -> Self {
         Self::new(Arc::clone(&self.backend), &self.namespace).with_primary_key(&self.primary_key)
+    }
+
+    /// The same store for a loop that polls. Its reads may lag by up to [`backend::RECENT`], and spare the servers.
+    pub fn recent(&self) -> Self {
+        Self { may_lag: true, ..self.clone() }
     }
 
     /// In a major upgrade, the cluster that clients do not use has its keys apart. Returns whether this is a change.
@@ -106,7 +123,10 @@ impl Store {
     }
 
     async fn read(&self, selection: Selection) -> Result<Snapshot, StoreError> {
-        let mut snapshot = self.backend.read(selection).await?;
+        let mut snapshot = match self.may_lag {
+            true => self.backend.read_recent(selection).await?,
+            false => self.backend.read(selection).await?,
+        };
         for entry in &mut snapshot.entries {
             entry.key = self.short(&entry.key).to_owned();
         }
@@ -171,6 +191,22 @@ impl Store {
             }
             tokio::time::sleep(RETRY).await;
         }
+    }
+
+    /// See [`Backend::maintain`].
+    pub async fn maintain(self: Arc<Self>, interval: Duration, log: Logger) -> Infallible {
+        self.backend.maintain(interval, &log).await
+    }
+
+    /// For commands that work without agents: see [`Backend::expire_abandoned`]. Their next call reports an error.
+    pub async fn expire_abandoned(&self) {
+        let _ = self.backend.expire_abandoned().await;
+    }
+
+    /// Fails if the store does not answer, or if pgcm lacks rights there. Changes nothing.
+    pub async fn check_access(&self) -> Result<(), StoreError> {
+        self.get(CLUSTER).await?;
+        self.backend.check_write_access().await
     }
 
     /// What is wrong with the store's own servers, or soon will be.

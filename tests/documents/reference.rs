@@ -29,6 +29,8 @@ fn configuration(shown: &str) -> String {
          pgcm reads `/etc/pgsql-cluster-manager/config.toml`, or the file that `--config-file` names. An unknown key is an\n\
          error. Write durations as `\"5s\"` or `\"200ms\"`. `pgcm show-config` prints a file with every key to start from.\n\n\
          Other pages write `failover.pause-expiry` for the key `pause-expiry` in the section `[failover]`.\n\n\
+         A variable such as `PGCM__FAILOVER__PAUSE_EXPIRY=10s` wins over the file, and with one the file may be missing.\n\
+         Separate the items of a list with commas. `pgcm init`, `join` and `leave` read only the file.\n\n\
          `make config` writes this page: change `src/config/mod.rs` instead.\n\n{COLUMNS}"
     );
     let mut comment = String::new();

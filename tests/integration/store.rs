@@ -1,4 +1,4 @@
-//! What every store must do. A new backend implements [`Server`], and gets a line at the end of this file.
+//! What every store must do. A new backend implements [`Server`], and runs the list at the end of this file.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -12,9 +12,15 @@ use pgcm::{
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, eventually};
-use tokio::{sync::Notify, task::JoinHandle};
+use tokio::{
+    sync::Notify,
+    task::{JoinHandle, JoinSet},
+};
 
-use crate::support::{NEVER, etcd::EtcdServer};
+use crate::support::{
+    NEVER,
+    etcd::{EtcdServer, put, start_etcd},
+};
 
 /// A real server of one kind of store.
 trait Server {
@@ -95,10 +101,63 @@ async fn a_lost_lease_is_seen_and_takes_its_keys_along(server: impl Server) {
     assert_eq!(store.get("/held").await.unwrap().expect("there").value, "again");
 }
 
+/// Does for the store what each agent does, until the result is dropped.
+fn maintained(store: Arc<Store>) -> JoinSet<Infallible> {
+    JoinSet::from_iter([store.maintain(Duration::from_millis(100), discard())])
+}
+
+async fn no_write_is_lost_when_many_write_at_once(server: impl Server) {
+    put(&server.client(), "/count", "").await;
+    let writers = (0..8).map(|_| server.client()).enumerate().map(|(number, store)| async move {
+        put(&store, &format!("/own/{number}"), "").await;
+        eventually("it has counted", async || {
+            let old = store.get("/count").await.unwrap().expect("there");
+            let new = [Put::new("/count", old.value + "+")];
+            store.put_if(&[("/count", Expect::ModRevision(old.mod_revision))], &new).await.unwrap()
+                != Swap::Changed
+        })
+        .await;
+    });
+    futures_util::future::join_all(writers).await;
+    let all = server.client().get_prefix("/").await.unwrap();
+    assert_eq!((all.entries.len(), all.get("/count").expect("there").value.len()), (9, 8));
+}
+
+async fn a_lent_lock_returns_unless_its_lender_is_gone(server: impl Server) {
+    let (options, store) = (LockOptions { lease: NEVER, poll: NEVER }, server.client());
+    let attempt = Attempt::new("lender", "test", "");
+    let lender = Lock::new(server.client(), attempt.clone(), options);
+    lender.acquire(Duration::ZERO).await.unwrap();
+    for is_gone in [false, true] {
+        let borrower = Lock::new(server.client(), Attempt::new("borrower", "test", ""), options);
+        let borrower = borrower.borrowing(Some(attempt.id.clone()));
+        assert!(matches!(borrower.acquire(Duration::ZERO).await, Ok(Acquired::Held { .. })));
+        if is_gone {
+            lender.release().await.unwrap();
+        }
+        assert_eq!(store.lock_holder().await.unwrap().expect("held").holder, "borrower");
+        borrower.release().await.unwrap();
+        let holder = store.lock_holder().await.unwrap().map(|it| it.holder);
+        assert_eq!(holder.as_deref(), (!is_gone).then_some("lender"));
+    }
+}
+
+async fn a_recent_read_has_the_change_that_has_woken_it(server: impl Server) {
+    let store = server.client();
+    let (wake, watcher) = watch(&store);
+    awaited(&wake, "the watch begins").await;
+    assert_eq!(store.recent().get("/a").await.unwrap(), None);
+    put(&server.client(), "/a", "1").await;
+    awaited(&wake, "the change is seen").await;
+    assert_eq!(store.recent().get("/a").await.unwrap().expect("there").value, "1");
+    watcher.abort();
+}
+
 async fn a_key_that_nobody_renews_expires(server: impl Server) {
     let store = server.client();
     store.keep_for("/long", "1".into(), NEVER).await.unwrap();
     store.keep_for("/brief", "1".into(), Duration::from_secs(2)).await.unwrap();
+    let _agent = maintained(server.client());
     eventually("it is gone", async || store.get("/brief").await.unwrap().is_none()).await;
     assert!(store.get("/long").await.unwrap().is_some());
 }
@@ -175,11 +234,14 @@ async fn a_change_wakes_and_so_does_one_after_a_restart(mut server: impl Server)
     watcher.abort();
 }
 
-/// Makes a module with one test for each promise. `$start` starts a [`Server`].
-macro_rules! contract {
-    ($module:ident, $start:path) => {
-        contract!(
-            $module, $start:
+/// Calls the macro `$then` with `$server` and all promises.
+macro_rules! promises {
+    ($then:ident, $server:ident) => {
+        $then! {
+            $server:
+            no_write_is_lost_when_many_write_at_once
+            a_lent_lock_returns_unless_its_lender_is_gone
+            a_recent_read_has_the_change_that_has_woken_it
             a_write_happens_only_when_all_expectations_hold
             revisions_differ_after_a_change_of_any_key
             a_lost_lease_is_seen_and_takes_its_keys_along
@@ -188,16 +250,21 @@ macro_rules! contract {
             of_two_that_publish_after_the_same_read_only_one_writes
             a_lock_has_one_holder_and_each_gets_a_higher_token
             a_change_wakes_and_so_does_one_after_a_restart
-        );
-    };
-    ($module:ident, $start:path: $($promise:ident)*) => {
-        mod $module {
-            $(#[tokio::test]
-            async fn $promise() {
-                super::$promise($start().await).await;
-            })*
         }
     };
 }
 
-contract!(etcd, crate::support::etcd::start_etcd);
+/// Makes one test for each promise. `$start` starts a [`Server`].
+macro_rules! one_test_each {
+    ($start:ident: $($promise:ident)*) => {
+        $(#[tokio::test]
+        async fn $promise() {
+            super::$promise(super::$start().await).await;
+        })*
+    };
+}
+
+mod document;
+mod etcd {
+    promises!(one_test_each, start_etcd);
+}

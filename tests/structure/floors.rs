@@ -4,6 +4,7 @@ use crate::source::{self, File};
 
 const PGCM: &[&str] = &[
     "exit",
+    "http_client",
     "metrics",
     "shutdown",
     "version",

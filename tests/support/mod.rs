@@ -4,12 +4,14 @@
 
 pub mod certificates;
 pub mod config;
+pub mod consul;
 pub mod daemon;
 pub mod etcd;
 pub mod failover;
 pub mod fake_cluster;
 pub mod fake_console;
 pub mod http;
+pub mod kubernetes;
 pub mod pgbouncer;
 pub mod pgcm;
 pub mod postgres;

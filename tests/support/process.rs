@@ -125,6 +125,20 @@ impl Drop for Process {
     }
 }
 
+/// A program of `.config/programs.txt`. `docker/nextest` installs them.
+pub fn downloaded(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("target/programs/bin").join(name)
+}
+
+/// Runs `program`, and returns all that it has printed: as the error if it has failed.
+pub fn output(program: &Path, args: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
+    let log = tempfile::NamedTempFile::new().expect("a log file");
+    let status =
+        Process::start_in(program, args, log.path(), false, variables).status("the command");
+    let said = fs::read_to_string(log.path()).expect("text");
+    if status.success() { Ok(said) } else { Err(said) }
+}
+
 /// User and group postgres, when the test runs as root: Postgres and PgBouncer refuse to.
 pub fn postgres_user() -> Option<(u32, u32)> {
     if !geteuid().is_root() {

@@ -185,7 +185,6 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         web_port: None,
         node: "pg01".to_owned(),
         address: seen_address,
-        namespace: "/postgres".to_owned(),
         poll_interval,
         max_reader_lag: Duration::from_millis(500),
         promotions: Promotions::Announced(socket.clone()),

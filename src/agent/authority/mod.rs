@@ -125,17 +125,21 @@ impl Authority {
     }
 }
 
-/// The settings with which a joining machine reaches etcd. The key of a client certificate stays here.
-fn access(etcd: &config::Etcd) -> Result<Access, FileError> {
+/// The settings with which a joining machine reaches the store. The key of a client certificate stays here.
+fn access(servers: config::Servers) -> Result<Access, FileError> {
     let is_given = |path: &Path| !path.as_os_str().is_empty();
-    let password = (!etcd.username.is_empty()).then(|| files::read_secret(&etcd.password_file));
+    let secret = servers.has_secret().then(|| files::read_secret(&servers.secret_file));
     Ok(Access {
-        endpoints: etcd.endpoints.clone(),
-        namespace: etcd.namespace.clone(),
-        primary_key: etcd.primary_key.clone(),
-        user: password.transpose()?.map(|password| (etcd.username.clone(), password)),
-        ca: is_given(&etcd.ca_file).then(|| tls::only_certificates(&etcd.ca_file)).transpose()?,
-        shows_certificate: is_given(&etcd.cert_file),
+        kind: servers.kind,
+        datacenter: servers.datacenter,
+        endpoints: servers.endpoints,
+        namespace: servers.namespace,
+        primary_key: servers.primary_key,
+        user: secret.transpose()?.map(|secret| (servers.username, secret)),
+        ca: is_given(&servers.ca_file)
+            .then(|| tls::only_certificates(&servers.ca_file))
+            .transpose()?,
+        shows_certificate: is_given(&servers.cert_file),
     })
 }
 
@@ -169,14 +173,14 @@ impl pb::authority_server::Authority for Authority {
         request: Request<pb::Applicant>,
     ) -> Result<Response<pb::InviteResponse>, Status> {
         let (role, nodes) = self.admit(request.get_ref(), &mut self.tokens()?.1).await?;
-        info!(self.log, "told the holder of a token how to reach etcd"; "event" => "authority.invite",
+        info!(self.log, "told the holder of a token how to reach the store"; "event" => "authority.invite",
             "host" => &request.get_ref().name, "role" => %role,
             "peer" => request.remote_addr().map(|it| it.ip().to_string()));
         let fronts = profile::of(self.config.manager).setup().fronts(&self.config, &nodes).await;
         let invitation = Invitation {
             system_identifier: self.postgres.facts().await.map_err(failed)?.system_identifier,
             ca: tls::only_certificates(&self.config.api.ca_file).map_err(failed)?,
-            store: access(&self.config.etcd).map_err(failed)?,
+            store: access(self.config.servers()).map_err(failed)?,
             nodes,
             fronts,
             web_listen: self.config.web.supervise_listen.clone(),

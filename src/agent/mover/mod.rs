@@ -267,16 +267,16 @@ impl<P: LocalPostgres> Mover<P> {
         limit: Duration,
         left: Duration,
     ) -> Result<Primary, MoveError> {
-        let mut seen = "nothing was read from etcd".to_owned();
+        let mut seen = "nothing was read from the store".to_owned();
         let wake = Notify::new();
         let search = async {
             loop {
                 match self.published().await {
                     Err(reason) => seen = reason,
-                    Ok(None) => seen = "etcd names no primary".to_owned(),
+                    Ok(None) => seen = "the store names no primary".to_owned(),
                     Ok(Some(primary)) if primary.timeline > timeline => return primary,
                     Ok(Some(Primary { name, timeline, .. })) => {
-                        seen = format!("etcd still names {name} on timeline {timeline}");
+                        seen = format!("the store still names {name} on timeline {timeline}");
                     }
                 }
                 next_look(&wake).await;

@@ -57,9 +57,9 @@ impl<P: LocalPostgres> Mover<P> {
         if !seen.is_well(promoted) {
             return Err(format!("{promoted} is promoted, but offline or not fenced yet"));
         }
-        let primary = published?.ok_or("etcd names no primary")?;
+        let primary = published?.ok_or("the store names no primary")?;
         if primary.name != *promoted {
-            return Err(format!("{promoted} is promoted, etcd names {}", primary.name));
+            return Err(format!("{promoted} is promoted, the store names {}", primary.name));
         }
         if primary.name == self.node {
             // The published view of this node may be older than a demotion.

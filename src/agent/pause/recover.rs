@@ -73,7 +73,7 @@ impl Pauser {
                 }
                 Err(_) if poller.again().await => {}
                 Err(error) => {
-                    warn!(self.0.log, "etcd does not say whether a failover is running; resuming clients";
+                    warn!(self.0.log, "the store does not say whether a failover is running; resuming clients";
                         "event" => "pause.recover.blind", "error" => %chain(&error));
                     break None;
                 }

@@ -21,7 +21,7 @@ pub struct Followed {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "/master went back from revision {seen} to {found}, and /cluster does not name {}, or a primary on a \
-     newer timeline: etcd was restored from a backup or created again, and supervise on the primary has not \
+     newer timeline: the store was restored from a backup or created again, and supervise on the primary has not \
      published since; when `pgcm status` shows the right primary, restart pgcm proxy. If that primary has an \
      older timeline, first stop pgcm proxy and delete the file *.pgcm-route next to PgBouncer's",
     known(.primary.as_ref())

@@ -19,8 +19,8 @@ use crate::{
         MoveParameters, clients, floating, following, load_balancer, logins, pgbouncer, resources,
     },
     model::{
-        Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
-        finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
+        Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, StoreKind,
+        Verdict, finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
     },
     pgbouncer::{Console, secrets},
 };
@@ -172,13 +172,14 @@ impl Checks for ProxyChecks {
                 pgbouncer = Component::new("pgbouncer", Verdict::Degraded, words);
             }
         }
+        let name = StoreKind::for_hints().section();
         let etcd = match (state.etcd, state.found) {
             (Some(trouble), found) => {
                 let result =
                     found.unwrap_or_else(|| "the last configuration stays in use".to_owned());
-                Component::new("etcd", Verdict::Failed, format!("{trouble}; {result}"))
+                Component::new(name, Verdict::Failed, format!("{trouble}; {result}"))
             }
-            (None, found) => Component::of("etcd", found.or(state.value), "answers"),
+            (None, found) => Component::of(name, found.or(state.value), "answers"),
         };
         // They must never prevent a failover, so this is not a failure.
         let trouble = state.additional.or(state.install_error);

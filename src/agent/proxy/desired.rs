@@ -19,12 +19,12 @@ pub struct Desired {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     #[error(
-        "/master is not in etcd: no primary has been published yet; look at `pgcm status` \
+        "/master is not in the store: no primary has been published yet; look at `pgcm status` \
          and at the logs of `pgcm supervise` on the Postgres nodes"
     )]
     Missing,
     #[error(
-        "/master in etcd is {value:?}, which is not an IP address; supervise on the primary \
+        "/master in the store is {value:?}, which is not an IP address; supervise on the primary \
          corrects it within one poll"
     )]
     NotAnAddress { value: String },
@@ -38,7 +38,9 @@ pub fn desired(master: Option<&str>, cluster: Option<&str>) -> Result<Desired, U
     let address = address.ok_or_else(|| Unusable::NotAnAddress { value: value.to_owned() })?;
     let (view, doubt) = match cluster.map(serde_json::from_str::<ClusterView>) {
         None => (None, None),
-        Some(Err(error)) => (None, Some(format!("/cluster in etcd is not a valid view: {error}"))),
+        Some(Err(error)) => {
+            (None, Some(format!("/cluster in the store is not a valid view: {error}")))
+        }
         Some(Ok(view)) if view.primary.address != address => {
             let other = view.primary.address;
             (None, Some(format!("/cluster names {other} as primary, but /master names {address}")))

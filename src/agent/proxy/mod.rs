@@ -276,7 +276,7 @@ impl Proxy {
         let supervise = self.routing.supervise_key();
         let keys = Vec::from_iter(KEYS.into_iter().chain(supervise.as_deref()));
         let Stored { snapshot, upgrade, passive, rollout, .. } =
-            match self.store.get_all(&keys).await {
+            match self.gate.poll(&self.store, &keys).await {
                 Ok(snapshot) => Stored::of(snapshot),
                 Err(error) => {
                     self.note(Part::Etcd, Some(chain(&error).to_string()));
@@ -286,7 +286,6 @@ impl Proxy {
             };
         self.note(Part::Etcd, None);
         self.now.read_unix_ms = clock::unix_ms();
-        self.gate.observe_lock(&snapshot);
         let usual_port = rollout.as_ref().filter(|it| !it.has_ended()).map(|it| it.usual_port);
         let is_running = upgrade.is_some_and(|it| !it.has_ended());
         let runs_on = rollout.is_some_and(|it| it.stage <= Stage::Retiring);

@@ -105,7 +105,7 @@ impl Proxy {
         }
         let (name, address) = (&found.primary.name, found.primary.address);
         let words = format!(
-            "the nodes say that {name} is the primary, so PgBouncer follows it; etcd does not say so, because it does not \
+            "the nodes say that {name} is the primary, so PgBouncer follows it; the store does not say so, because it does not \
              answer, or pgcm supervise on {name} does not publish"
         );
         if self.routing.link.detour.borrow().is_none() {

@@ -24,7 +24,7 @@ impl From<StaleToken> for Status {
             STALE_TOKEN,
             Status::failed_precondition(format!(
                 "attempt.fencing_token is {given}, expected at least {least}: the attempt has lost the failover lock \
-             (if etcd was restored from a backup, restart this agent)"
+             (if the store was restored from a backup, restart this agent)"
             )),
         )
     }

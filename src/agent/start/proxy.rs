@@ -214,7 +214,7 @@ impl Page for ProxyPage {
         let help = "When a check last showed that PgBouncer follows the primary.";
         now.seconds("pgcm_pgbouncer_last_proven_timestamp_seconds", help)
             .set(seconds(state.proven_unix_ms));
-        let help = "When etcd last answered; it does not change while the proxy is cut off.";
+        let help = "When the store last answered; it does not change while the proxy is cut off.";
         now.seconds("pgcm_etcd_last_read_timestamp_seconds", help).set(seconds(state.read_unix_ms));
         let help = "How long the last finished pause held clients.";
         now.seconds("pgcm_pgbouncer_pause_last_seconds", help)

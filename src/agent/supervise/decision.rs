@@ -7,8 +7,8 @@ use pgcm_postgres::{facts::LocalFacts, standby::Standby};
 use crate::{
     manager::Cascade,
     model::{
-        CLUSTER, ClusterView, DETACHED, DISCONNECTED, Member, Observation, Primary, UnknownNode,
-        observation::Quorum,
+        CLUSTER, ClusterView, DETACHED, DISCONNECTED, Member, Observation, Primary, StoreKind,
+        UnknownNode, observation::Quorum, platform,
     },
 };
 
@@ -242,12 +242,16 @@ fn publishable<'a>(
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error(
-        "etcd names {node} as primary on timeline {stored}, which is newer than this node's {ours}"
+        "{} names {node} as primary on timeline {stored}, which is newer than this node's {ours}",
+        platform::store()
     )]
     Backwards { node: String, stored: u32, ours: u32 },
-    #[error("etcd names {node} as primary on the same timeline {timeline}")]
+    #[error("{} names {node} as primary on the same timeline {timeline}", platform::store())]
     SameTimeline { node: String, timeline: u32 },
-    #[error("etcd describes another cluster (system identifier {stored}, this node's is {ours})")]
+    #[error(
+        "{} describes another cluster (system identifier {stored}, this node's is {ours})",
+        platform::store()
+    )]
     OtherCluster { stored: String, ours: String },
 }
 
@@ -255,16 +259,20 @@ impl Refused {
     /// The remedy for this refusal. Its command deletes only the view below etcd's `namespace`. It names a single key,
     /// because etcdctl with two keys deletes the whole range between them.
     pub fn remedy(&self, namespace: &str) -> String {
+        let kind = StoreKind::for_hints();
+        let key = if kind == StoreKind::Kubernetes { "name" } else { "namespace" };
         let when = match self {
-            Self::OtherCluster { .. } => {
-                "if another cluster uses this etcd, set another etcd.namespace on all machines of this one; if this \
-                 cluster was created again or upgraded"
-            }
+            Self::OtherCluster { .. } => format!(
+                "if another cluster uses this {}, set another {}.{key} on all machines of this one; if this cluster was \
+                 created again or upgraded",
+                kind.title(),
+                kind.section()
+            ),
             Self::Backwards { .. } | Self::SameTimeline { .. } => {
-                "find out which node has the data; if it is this one"
+                "find out which node has the data; if it is this one".to_owned()
             }
         };
-        format!("{when}, run: etcdctl del {namespace}{CLUSTER}")
+        format!("{when}, run: {}", kind.delete_command(&format!("{namespace}{CLUSTER}")))
     }
 }
 

@@ -53,10 +53,10 @@ impl HistoryMetrics {
         let mut shown = None;
         loop {
             // A failover can end after a newer entry was written.
-            let found = store.revisions(HISTORY).await.ok();
+            let found = store.recent().revisions(HISTORY).await.ok();
             if found.is_some()
                 && found != shown
-                && let Ok(entries) = store.get_last(HISTORY, RECENT).await
+                && let Ok(entries) = store.recent().get_last(HISTORY, RECENT).await
             {
                 self.show(&entries);
                 shown = found;

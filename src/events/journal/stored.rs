@@ -14,7 +14,7 @@ use crate::{
 
 /// A stored journal that this pgcm must leave alone.
 #[derive(Debug, thiserror::Error)]
-#[error("{JOURNAL} in etcd cannot be read ({reason}), so this pgcm runs no commands for events; {}", remedy(*.format))]
+#[error("{JOURNAL} in the store cannot be read ({reason}), so this pgcm runs no commands for events; {}", remedy(*.format))]
 pub struct Unreadable {
     reason: String,
     format: Format,
@@ -24,7 +24,7 @@ fn remedy(format: Format) -> String {
     if format.is_newer() {
         return format!("a newer pgcm wrote it ({format}): update pgcm on this machine");
     }
-    "correct its value, or delete this key with etcdctl, which drops the events that wait in it"
+    "correct its value, or delete this key with `pgcm store delete`, which drops the events that wait in it"
         .to_owned()
 }
 

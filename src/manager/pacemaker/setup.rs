@@ -131,7 +131,7 @@ impl Setup for Pacemaker {
                 unit: Some("pacemaker".to_owned()),
                 data: data.map_or("/var/lib/pgsql/data", String::as_str).into(),
                 found,
-                without_etcd: Some("Pacemaker has no etcd".to_owned()),
+                without_store: Some("Pacemaker has no etcd".to_owned()),
             });
         }
         Ok(locals)

@@ -8,15 +8,13 @@ use pgcm_system::{
     files::{self, FileError},
     printable::one_line,
 };
-use reqwest::{
-    Certificate, Client, ClientBuilder, Identity, Method, RequestBuilder, StatusCode,
-    redirect::Policy,
-};
+use reqwest::{Client, ClientBuilder, Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::{
     config::Patroni,
+    http_client::{self, HttpClientError, TlsFiles},
     manager::patroni::{
         answers::{BeforePgcm, Cluster, Dynamic, NEVER_DUE, Own},
         running,
@@ -30,8 +28,6 @@ use crate::{
 pub(super) const BRIEF: Duration = Duration::from_millis(500);
 /// After this time a request gives up its [`Turn`], although Patroni may still work on it.
 const LONGEST: Duration = Duration::from_secs(60);
-/// A request to a machine that has died must not keep its turn that long.
-const KEEPALIVE: Duration = Duration::from_secs(1);
 /// `postgresql.before_stop` exists from this version on.
 const BEFORE_STOP_SINCE: [u32; 3] = [3, 0, 3];
 
@@ -39,10 +35,8 @@ const BEFORE_STOP_SINCE: [u32; 3] = [3, 0, 3];
 pub enum PatroniError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error(
-        "the certificates for Patroni's API cannot be used; check patroni.ca-file, patroni.cert-file and patroni.key-file"
-    )]
-    Certificates(#[source] reqwest::Error),
+    #[error(transparent)]
+    Client(#[from] HttpClientError),
     #[error("Patroni's API does not answer at {url}{}", remedy(.source))]
     Silent { url: String, source: reqwest::Error },
     #[error(
@@ -114,31 +108,17 @@ impl Api {
     }
 
     fn built(section: &Patroni, client: ClientBuilder) -> Result<Self, PatroniError> {
-        // All other TLS of pgcm uses ring too. It is not an error if it is installed already.
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-        // The API is on this machine. A proxy for the Internet, or a redirect, would lead away from it.
-        let client = client.no_proxy().redirect(Policy::none()).tcp_nodelay(true);
-        let client = client.tcp_keepalive(KEEPALIVE).tcp_keepalive_interval(KEEPALIVE);
-        let mut client = client.connect_timeout(section.request_timeout.get());
-        if !section.ca_file.as_os_str().is_empty() {
-            let trusted = files::read(&section.ca_file)?;
-            let trusted = Certificate::from_pem_bundle(trusted.as_bytes());
-            client = client.tls_certs_only(trusted.map_err(PatroniError::Certificates)?);
-        }
-        if !section.cert_file.as_os_str().is_empty() {
-            // The certificate may have no line break at its end.
-            let own =
-                files::read(&section.cert_file)? + "\n" + &files::read_secret(&section.key_file)?;
-            let own = Identity::from_pem(own.as_bytes()).map_err(PatroniError::Certificates)?;
-            client = client.identity(own);
-        }
+        let Patroni { ca_file: ca, cert_file: certificate, key_file: key, .. } = section;
+        let client = client.connect_timeout(section.request_timeout.get());
+        let client =
+            http_client::build(client, &TlsFiles { section: "patroni", ca, certificate, key })?;
         let login = if section.username.is_empty() {
             None
         } else {
             Some((section.username.clone(), files::read_secret(&section.password_file)?))
         };
         Ok(Self {
-            client: client.build().map_err(PatroniError::Certificates)?,
+            client,
             url: section.api.trim_end_matches('/').to_owned(),
             limit: section.request_timeout.get(),
             finds_login: login.is_none(),

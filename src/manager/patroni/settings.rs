@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::{
-    config::{self, Config, Manager},
+    config::{self, Config, Manager, Servers},
     manager::{patroni::yaml, setup::Local},
+    model::StoreKind,
 };
 
-/// The stores that pgcm cannot use.
-const OTHER_STORES: [&str; 5] = ["consul", "zookeeper", "exhibitor", "kubernetes", "raft"];
+/// The stores that `pgcm init` cannot use.
+const OTHER_STORES: [&str; 4] = ["zookeeper", "exhibitor", "kubernetes", "raft"];
 
 #[derive(Clone, Default)]
 pub(super) struct Settings {
@@ -41,7 +42,10 @@ fn of_variable(name: &str) -> Option<Vec<&str>> {
         Some(("superuser", "username")) => {
             vec!["postgresql", "authentication", "superuser", "username"]
         }
-        Some((section @ ("restapi" | "ctl" | "postgresql" | "etcd" | "etcd3" | "citus"), key)) => {
+        Some((
+            section @ ("restapi" | "ctl" | "postgresql" | "etcd" | "etcd3" | "consul" | "citus"),
+            key,
+        )) => {
             vec![section, key]
         }
         Some((section, key)) if OTHER_STORES.contains(&section) => vec![section, key],
@@ -143,9 +147,14 @@ impl Settings {
         section
     }
 
-    /// The members and certificates of its etcd. Patroni's user is not among them.
-    fn etcd(&self, system_cas: &Path) -> Option<config::Etcd> {
-        let name = ["etcd3", "etcd"].into_iter().find(|name| self.all[name].is_object())?;
+    /// The addresses and certificates of its etcd or Consul. Patroni's user or token is not among them.
+    fn servers(&self, system_cas: &Path) -> Option<Servers> {
+        let name =
+            ["consul", "etcd3", "etcd"].into_iter().find(|name| self.all[name].is_object())?;
+        let (kind, scheme, port, host) = match name {
+            "consul" => (StoreKind::Consul, "scheme", 8500, Some("127.0.0.1")),
+            _ => (StoreKind::Etcd, "protocol", 2379, None),
+        };
         let text = |key: &str| self.text(&format!("/{name}/{key}"));
         let file = |key: &str| self.file(&format!("/{name}/{key}"));
         // A variable has a list in YAML, with or without brackets.
@@ -159,20 +168,21 @@ impl Settings {
         let hosts = listed.iter().filter_map(Value::as_str).flat_map(|it| it.split(','));
         let mut hosts: Vec<&str> = hosts.map(|it| it.trim().trim_matches(['\'', '"'])).collect();
         hosts.retain(|it| !it.is_empty());
-        if hosts.is_empty() {
-            hosts.push(text("url").or(text("proxy")).or(text("host"))?);
+        if hosts.is_empty() || kind == StoreKind::Consul {
+            hosts = vec![text("url").or(text("proxy")).or(text("host")).or(host)?];
         }
-        let port = text("port").and_then(|it| it.parse().ok()).unwrap_or(2379);
+        let port = text("port").and_then(|it| it.parse().ok()).unwrap_or(port);
         let endpoint = |place: &str| {
             let (scheme, rest) =
-                place.split_once("://").unwrap_or((text("protocol").unwrap_or("http"), place));
+                place.split_once("://").unwrap_or((text(scheme).unwrap_or("http"), place));
             let (host, given) =
                 split(rest.rsplit('@').next().unwrap_or(rest).trim_end_matches('/'));
             url(scheme, host, given.unwrap_or(port))
         };
-        let mut section = config::Etcd {
+        let mut section = Servers {
+            datacenter: text("dc").unwrap_or_default().to_owned(),
             endpoints: hosts.into_iter().map(endpoint).collect(),
-            ..config::Etcd::default()
+            ..Servers::usual(kind)
         };
         if section.endpoints[0].starts_with("https") {
             section.ca_file = file("cacert").unwrap_or(system_cas.to_owned());
@@ -194,19 +204,19 @@ impl Settings {
         if let Some(user) = self.text("/postgresql/authentication/superuser/username") {
             found.postgres.user = user.to_owned();
         }
-        let without_etcd = match (
-            self.etcd(system_cas),
+        let without_store = match (
+            self.servers(system_cas),
             OTHER_STORES.iter().find(|it| self.all[it].is_object()),
         ) {
-            (Some(etcd), _) => {
-                found.etcd = etcd;
+            (Some(servers), _) => {
+                found.set_servers(servers);
                 None
             }
             (None, Some(other)) => Some(format!("Patroni uses {other}")),
             (None, None) => Some("Patroni's configuration lists no member of etcd".to_owned()),
         };
         let (cluster, data) = (self.text("/scope")?.to_owned(), self.file("/postgresql/data_dir")?);
-        Some(Local { cluster, data, found, without_etcd, ..Local::default() })
+        Some(Local { cluster, data, found, without_store, ..Local::default() })
     }
 }
 
@@ -244,10 +254,24 @@ mod tests {
         ] {
             let local = local(file, &[("ETCD3_HOSTS", variable)]);
             assert_eq!(local.found.etcd.endpoints.join(" "), expected, "{file} {variable}");
-            assert_eq!(local.without_etcd, None);
+            assert_eq!(local.without_store, None);
         }
-        let other = local("", &[("CONSUL_HOST", "a")]).without_etcd;
-        assert_eq!(other.as_deref(), Some("Patroni uses consul"));
+        let other = local("", &[("ZOOKEEPER_HOSTS", "a")]).without_store;
+        assert_eq!(other.as_deref(), Some("Patroni uses zookeeper"));
+    }
+
+    #[test]
+    fn each_way_to_name_consul_gives_its_url_and_not_its_token() {
+        for (file, variable, expected) in [
+            ("consul: {token: hunter2}", "", "http://127.0.0.1:8500"),
+            ("consul: {host: a, port: 8501, scheme: https}", "", "https://a:8501"),
+            ("consul: {url: 'https://a', host: b}", "", "https://a:8500"),
+            ("", "a:1", "http://a:1"),
+        ] {
+            let local = local(file, &[("CONSUL_HOST", variable)]);
+            assert_eq!(local.found.servers().describe(), format!("Consul at {expected}"));
+            assert!(!format!("{local:?}").contains("hunter2"));
+        }
     }
 
     #[test]

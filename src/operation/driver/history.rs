@@ -52,5 +52,8 @@ impl Run {
         let has_moved = report.kind == Kind::Planned && report.new_primary != report.old_primary;
         let moved_to = report.new_primary.as_ref().filter(|_| has_moved);
         history::append(&self.store, key, encode(report), moved_to, &self.log).await;
+        if let Ok(change) = serde_json::from_str(&encode(report)) {
+            history::announce(&self.store, &change, &self.log).await;
+        }
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     manager::profile::{self, Profile},
     model::{
         AgentKind, CLUSTER, Check, ClusterView, Effect, Finding, Format, Login, Machine, Primary,
-        ReportedFinding, Stage, machine::WITHOUT_CA,
+        ReportedFinding, Stage, machine::WITHOUT_CA, platform,
     },
     operation::{
         agents::{Discovered, discover},
@@ -66,7 +66,8 @@ impl Run {
     pub async fn read_view(&self) -> Result<Result<ClusterView, Finding>, StepError> {
         let entry = self.store.get(CLUSTER).await?;
         let Some(entry) = entry else {
-            let words = "no primary is published (/cluster is not in etcd)";
+            let words =
+                format!("no primary is published (/cluster is not in {})", platform::store());
             let remedy = "look at the log of `pgcm supervise` on the Postgres nodes, and start it if it does not run";
             return Ok(Err(Check::NoPrimary.refuse(words, remedy)));
         };
@@ -74,7 +75,7 @@ impl Run {
             let is_newer = Format::of(&entry.value).is_newer();
             let remedy =
                 if is_newer { "update pgcm on this machine" } else { "supervise will rewrite it" };
-            let words = format!("/cluster in etcd cannot be read ({error})");
+            let words = format!("/cluster in {} cannot be read ({error})", platform::store());
             Check::NoPrimary.refuse(words, remedy)
         }))
     }

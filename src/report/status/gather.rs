@@ -99,7 +99,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
     let mut unreadable = Vec::new();
     let master = snapshot.get(MASTER).map(|entry| one_line(&entry.value).into_owned());
     if let Some(value) = master.as_ref().filter(|value| value.parse::<IpAddr>().is_err()) {
-        let words = format!("{MASTER} in etcd is `{value}`, which is not an address");
+        let words = format!("{MASTER} in the store is `{value}`, which is not an address");
         unreadable.push(Check::Status.warn(words, "supervise on the primary corrects it"));
     }
     let cluster: Option<ClusterView> = parse(snapshot, CLUSTER, &mut unreadable);
@@ -190,7 +190,7 @@ fn registered(
             Registered::Newer(agent) => newer.push(agent),
             Registered::Invalid(error) => {
                 let key = one_line(&entry.key);
-                let words = format!("{key} in etcd is not a valid registration: {error}");
+                let words = format!("{key} in the store is not a valid registration: {error}");
                 unreadable.push(Check::AgentAddress.refuse(words, ""));
             }
         }
@@ -207,7 +207,7 @@ fn parse<T: serde::de::DeserializeOwned>(
     let remedy =
         if Format::of(value).is_newer() { "a newer pgcm wrote it, so update this one" } else { "" };
     let finding =
-        |error| Check::Status.warn(format!("{key} in etcd cannot be read: {error}"), remedy);
+        |error| Check::Status.warn(format!("{key} in the store cannot be read: {error}"), remedy);
     from_json(value).map_err(|error| unreadable.push(finding(error))).ok()
 }
 

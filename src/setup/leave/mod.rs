@@ -67,7 +67,7 @@ impl Leaver {
             record.config.1 = sha256(old);
         }
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
-        let store = store_access::connect(&config.etcd, &user).await?;
+        let store = store_access::connect(&config, &user).await?;
         Ok(Self { place, config, record, user, store })
     }
 
@@ -153,7 +153,7 @@ impl Leaver {
         let is_known =
             machines.iter().any(|it| it.name == *name) || (hosts.contains(name) && hosts.len() > 1);
         if self.record.is_complete && !is_known {
-            return Err(SetupError::UnknownHere(self.config.etcd.endpoints.join(", ")));
+            return Err(SetupError::UnknownHere(self.config.servers().describe()));
         }
         Ok(self.store.upgrade().await?)
     }
@@ -180,8 +180,10 @@ impl Leaver {
         if !record.machine.signs {
             return;
         }
-        let (ca, password) =
-            (&self.config.api.ca_directory, self.place.file(store_access::PASSWORD));
+        let (ca, password) = (
+            &self.config.api.ca_directory,
+            store_access::secret_file(&self.place, self.config.store),
+        );
         record.changes.created.retain(|it| !it.starts_with(ca));
         let (ca, path) = (ca.display(), password.display());
         notes.push(format!("nobody renews certificates any more; the CA stays in {ca}"));
@@ -197,12 +199,14 @@ impl Leaver {
         let mut others = self.store.hosts().await?;
         others.remove(&record.machine.name);
         if others.is_empty() {
-            steps.push("remove pgcm's keys from etcd, with its history".to_owned());
-            record
-                .changes
-                .created
-                .extend(has_joined.then(|| self.place.file(store_access::PASSWORD)));
-            *commands = store_access::removal_commands(&self.config.etcd, &self.place.directory());
+            steps.push(format!(
+                "remove pgcm's keys from {}, with its history",
+                self.config.store.title()
+            ));
+            record.changes.created.extend(
+                has_joined.then(|| store_access::secret_file(&self.place, self.config.store)),
+            );
+            *commands = store_access::removal_commands(&self.config.servers(), &self.place);
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
             notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
@@ -244,6 +248,7 @@ impl Leaver {
         let left = left.await;
         // Otherwise it expires.
         let _ = lock.release().await;
+        let _ = self.store.remove_if_empty().await;
         left
     }
 }

@@ -69,11 +69,13 @@ impl Draft {
         Ok(self.completed(&Config::default())?.1)
     }
 
-    /// Whether the operator has written `etcd.namespace`. Even the default then stays, because other machines may use it.
-    pub(in crate::setup) fn names_namespace(&self) -> bool {
+    /// Whether the operator has written the key at `path`. Even its default then stays, because other machines may use it.
+    pub(in crate::setup) fn names(&self, path: &[&str]) -> bool {
         let table =
             self.text.as_deref().and_then(|it| files::without_mark(it).parse::<toml::Table>().ok());
-        table.is_some_and(|it| it.get("etcd").is_some_and(|etcd| etcd.get("namespace").is_some()))
+        table.is_some_and(|it| {
+            path.iter().try_fold(&toml::Value::Table(it), |it, key| it.get(key)).is_some()
+        })
     }
 
     /// The operator's settings, with what was found so far.

@@ -42,7 +42,8 @@ impl Draft {
     ) -> Vec<String> {
         let tls = self.place.file("tls");
         let mut read: Vec<&Path> = config.pgbouncer.admin_sockets.iter().map(|it| &**it).collect();
-        read.extend([&*config.etcd.ca_file, &config.etcd.cert_file]);
+        let servers = config.servers();
+        read.extend([&*servers.ca_file, &servers.cert_file]);
         let mut all = Vec::new();
         if let Some(local) = &self.local {
             // Each may be a link, as in Pigsty.

@@ -28,11 +28,8 @@ impl Draft {
             "the nodes {}",
             self.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
         ));
-        seen.push(format!(
-            "etcd at {}; pgcm's keys begin with {}",
-            config.etcd.endpoints.join(", "),
-            config.etcd.namespace
-        ));
+        let servers = config.servers();
+        seen.push(format!("{}; pgcm's keys begin with {}", servers.describe(), servers.namespace));
         let processes = pooler.iter().flat_map(|it| &it.processes);
         seen.extend(processes.map(|it| format!("PgBouncer with {}", it.files.first().display())));
         seen.extend(

@@ -249,9 +249,7 @@ impl World {
 
     /// What `pgcm upgrade` works with. It is not connected yet, so any runtime can use it.
     pub(super) fn upgrader(&self) -> Upgrader {
-        let config =
-            wiring::load(&Inputs { file: Some(self.pgcm.path("config.toml")), old: Vec::new() })
-                .unwrap();
+        let config = wiring::load(&Inputs::of_file(self.pgcm.path("config.toml"))).unwrap();
         let overrides = ["upgrade-standby", "direct-sessions"].map(str::to_owned).into();
         let options = OperationOptions {
             overrides,

@@ -13,7 +13,9 @@ use tokio::sync::watch;
 use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
     checks::{certificate, pgbouncer, promotion, replication, resources, safeguards},
-    model::{Component, Finding, Health, LOCK, Login, Observation, Verdict, WrittenTimeline},
+    model::{
+        Component, Finding, Health, LOCK, Login, Observation, StoreKind, Verdict, WrittenTimeline,
+    },
     store::StoreError,
 };
 
@@ -108,7 +110,7 @@ impl SuperviseChecks {
             .then(|| component(is_primary, promotion::read_only(&self.node, is_primary)));
         let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
         health.components.push(postgres);
-        health.components.extend(own.into_iter().chain([pgbouncer, etcd_health(store.map(drop))]));
+        health.components.extend(own.into_iter().chain([pgbouncer, store_health(store.map(drop))]));
         health
     }
 }
@@ -127,10 +129,11 @@ fn written_timeline(facts: &LocalFacts) -> Option<WrittenTimeline> {
     (!facts.in_recovery).then_some(WrittenTimeline { system_identifier, timeline })
 }
 
-fn etcd_health(answer: Result<(), StoreError>) -> Component {
+fn store_health(answer: Result<(), StoreError>) -> Component {
+    let name = StoreKind::for_hints().section();
     match answer {
-        Ok(()) => Component::new("etcd", Verdict::Healthy, "answers"),
-        Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),
+        Ok(()) => Component::new(name, Verdict::Healthy, "answers"),
+        Err(error) => Component::new(name, Verdict::Failed, chain(&error).to_string()),
     }
 }
 

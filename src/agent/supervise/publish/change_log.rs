@@ -50,10 +50,10 @@ impl ChangeLog {
     fn log_etcd(&mut self, latest: &Latest, log: &Logger) {
         match &latest.stored {
             Err(reason) if !self.etcd_failing => warn!(log,
-                "cannot reach etcd, trying again; Postgres and PgBouncer keep running";
+                "cannot reach the store, trying again; Postgres and PgBouncer keep running";
                 "event" => "publish.etcd.fail", "error" => reason),
             Ok(_) if self.etcd_failing => {
-                info!(log, "etcd answers again"; "event" => "publish.etcd.recover");
+                info!(log, "the store answers again"; "event" => "publish.etcd.recover");
             }
             _ => {}
         }
@@ -74,7 +74,7 @@ impl ChangeLog {
             Outcome::Held(hold) => info!(log, "publishing nothing from this node";
                 "event" => "publish.primary.hold", "reason" => %hold, "why" => hold.name()),
             Outcome::Refused(refused) => error!(log,
-                "refusing to replace the primary in etcd with this node's view";
+                "refusing to replace the primary in the store with this node's view";
                 "event" => "publish.primary.refuse", "reason" => %refused,
                 "remedy" => refused.remedy(namespace)),
             _ => {}

@@ -51,7 +51,7 @@ use crate::{
         },
     },
     manager::ClusterManager,
-    model::{Observation, Primary, change, upgrade::PASSIVE},
+    model::{Observation, Primary, change},
     store::Store,
 };
 
@@ -85,8 +85,6 @@ pub struct PublishOptions {
     pub address: watch::Receiver<IpAddr>,
     /// The port at which this supervise serves HTTP.
     pub web_port: Option<u16>,
-    /// etcd's namespace, for the commands that are shown to operators.
-    pub namespace: String,
     /// Poll interval if nothing wakes the loop.
     pub poll_interval: Duration,
     /// The greatest age of data that clients may read from a standby. See [`Readers::new`].
@@ -361,8 +359,7 @@ impl<P: LocalPostgres> Publisher<P> {
         if let (Ok(_), Ok(facts)) = (&latest.observed, &latest.local) {
             latest.last_role = (latest.role(&self.options.node), facts.timeline);
         }
-        let side = if self.store.is_passive() { PASSIVE } else { "" };
-        self.change_log.tell(&latest, &format!("{}{side}", self.options.namespace), &self.log);
+        self.change_log.tell(&latest, &self.store.full(""), &self.log);
         self.primary.send_replace(latest.local.iter().find(|_| primary_here).map(|it| it.timeline));
         self.latest.send_replace(Arc::new(latest));
     }

@@ -25,7 +25,7 @@ use crate::{
     },
     store::{
         Snapshot, StoreError, Swap,
-        history::{Record, trim},
+        history::{Record, announce, trim},
         readers::Readers,
     },
 };
@@ -61,8 +61,7 @@ impl<P: LocalPostgres> Publisher<P> {
         let leaving: Vec<String> = nodes.iter().map(|it| leaving_key(it)).collect();
         let mut wanted = vec![MASTER, CLUSTER, LOCK];
         wanted.extend(agents.iter().chain(leaving.iter().take(MOST_LEAVING)).map(String::as_str));
-        let snapshot = self.store.get_all(&wanted).await?;
-        self.gate.observe_lock(&snapshot);
+        let snapshot = self.gate.poll(&self.store, &wanted).await?;
         let view = snapshot.get(CLUSTER).and_then(|entry| serde_json::from_str(&entry.value).ok());
         let lock = snapshot.get(LOCK);
         let holder = lock.and_then(|entry| serde_json::from_str(&entry.value).ok());
@@ -103,14 +102,14 @@ impl<P: LocalPostgres> Publisher<P> {
                 refresh = REFRESH_LAG;
             }
         } else if let Some(entry) = keys.snapshot.get(CLUSTER) {
-            warn!(self.log, "the view in etcd cannot be read, replacing it";
+            warn!(self.log, "the view in the store cannot be read, replacing it";
                 "event" => "publish.cluster.heal", "value" => shown(&entry.value));
         }
         let address = ours.primary.address.to_string();
         let master = keys.snapshot.get(MASTER);
         let right = master.is_some_and(|entry| entry.value == address);
         if let (false, true, Some(entry)) = (right, same, master) {
-            warn!(self.log, "the primary's address in etcd was changed, restoring it";
+            warn!(self.log, "the primary's address in the store was changed, restoring it";
                 "event" => "publish.master.heal", "value" => shown(&entry.value));
         }
         let fresh = self.written_at.is_some_and(|at| at.elapsed() < refresh);
@@ -141,7 +140,10 @@ impl<P: LocalPostgres> Publisher<P> {
             stored.view = Some(ours);
             if let Some(change) = change {
                 ChangeLog::tell_unplanned(&change, &self.log);
-                trim(&self.store, &self.log).await;
+                tokio::join!(
+                    announce(&self.store, &change, &self.log),
+                    trim(&self.store, &self.log)
+                );
             }
         }
         outcome

@@ -169,7 +169,7 @@ impl Switch<'_> {
             }
             Err(error) => vec![Leftover::new(
                 format!("both clusters may be fenced, so clients get errors: {}", error.reason),
-                "a supervise opens the right one as soon as it reaches etcd and its Postgres; see docs/guides/upgrade.md",
+                "a supervise opens the right one as soon as it reaches the store and its Postgres; see docs/guides/upgrade.md",
             )],
         }
     }
