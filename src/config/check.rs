@@ -64,12 +64,6 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         ("failover.lock-lease", failover.lock_lease),
         ("api.registration-ttl", config.api.registration_ttl),
     ];
-    let floating = &config.proxy.floating_address;
-    if !floating.is_empty() && floating.parse::<std::net::IpAddr>().is_err() {
-        found.push(format!(
-            "proxy.floating-address is {floating:?}, but must be an address such as 10.0.0.20"
-        ));
-    }
     for (key, span) in positive {
         if span.get().is_zero() {
             found.push(format!("{key} must be more than zero"));
@@ -102,6 +96,12 @@ fn limits(config: &Config, found: &mut Vec<String>) {
 }
 
 fn addresses(config: &Config, found: &mut Vec<String>) {
+    let floating = &config.proxy.floating_address;
+    if !floating.is_empty() && floating.parse::<std::net::IpAddr>().is_err() {
+        found.push(format!(
+            "proxy.floating-address is {floating:?}, but must be an address such as 10.0.0.20"
+        ));
+    }
     let address = &config.node.address;
     if !address.is_empty() && address.parse::<OwnAddress>().is_err() {
         found.push(format!(

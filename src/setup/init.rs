@@ -63,7 +63,8 @@ pub(crate) async fn plan(
     }
     let is_given = given.servers().endpoints != Servers::usual(given.store).endpoints;
     let mut servers = draft.found.servers();
-    if is_given || (draft.names(&["store"]) && given.store != servers.kind) {
+    let is_chosen = draft.names(&["store"]) || draft.names(&["etcd"]);
+    if is_given || (is_chosen && given.store != servers.kind) {
         servers = Servers::usual(given.store);
     }
     if !draft.names(&[servers.kind.section(), "namespace"]) {

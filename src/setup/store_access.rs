@@ -110,7 +110,7 @@ fn as_root(section: &Servers, lines: &str) -> String {
     let files = files
         .map(|(name, path)| format!(" {name}={}", shell::line(&[&path.display().to_string()])));
     format!(
-        "(\nset -e\nread -rsp '{question}: ' password; echo\nexport {login}={}{}\n{lines})\n",
+        "(\nset -eo pipefail\nread -rsp '{question}: ' password; echo\nexport {login}={}{}\n{lines})\n",
         shell::line(&[&endpoints]),
         files.collect::<String>()
     )
@@ -124,7 +124,8 @@ pub(super) fn role_commands(section: &Servers, place: &Place, owner: &str) -> St
         let prefix = section.namespace.trim_matches('/');
         let rule = shell::line(&[&format!("key_prefix \"{prefix}/\" {{ policy = \"write\" }}")]);
         let lines = format!(
-            "consul acl policy create -name {name} -rules {rule}\n\
+            "consul acl policy read -name {name} > /dev/null 2>&1 ||\n  \
+             consul acl policy create -name {name} -rules {rule}\n\
              token=$(consul acl token create -description {name} -policy-name {name})\n\
              echo \"$token\" | sed -n 's/^SecretID: *//p' | install -D -o {owner} -m 0600 /dev/stdin {file}\n"
         );

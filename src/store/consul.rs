@@ -273,6 +273,10 @@ impl Objects for Consul {
                 report(Watched::Begun);
             }
             let next = answer.index.ok_or_else(|| answer.unexpected())?.max(1);
+            if next < index {
+                // Consul was restored from a snapshot.
+                return Ok(());
+            }
             if std::mem::replace(&mut index, next) == next {
                 tokio::time::sleep(WATCH_PAUSE).await;
             }

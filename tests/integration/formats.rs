@@ -139,7 +139,7 @@ async fn an_unreadable_journal_is_left_alone_until_somebody_deletes_it() {
     eventually("it says why", async || daemon.log().contains("events.journal.fail")).await;
     let shown = Pgcm::new(&server).run(&["status"]).1;
     assert!(
-        shown.says("/events/journal in etcd cannot be read") && shown.says("delete this key"),
+        shown.says("/events/journal in the store cannot be read") && shown.says("delete this key"),
         "{shown}"
     );
     assert_eq!((get(&etcd, JOURNAL).await, get(&etcd, DELIVERER).await), (unreadable, Value::Null));

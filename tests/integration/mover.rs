@@ -121,7 +121,7 @@ async fn a_move_that_does_not_happen_says_what_was_seen() {
             .await
             .expect_err("nobody moves");
         assert!(matches!(error, MoveError::TimedOut { .. }), "{error}");
-        if error.to_string().contains("etcd still names pg01 on timeline 3") {
+        if error.to_string().contains("the store still names pg01 on timeline 3") {
             Ok(())
         } else {
             Err(error)

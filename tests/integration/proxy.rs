@@ -160,7 +160,9 @@ async fn a_bad_value_in_etcd_changes_nothing() {
     }
     delete(&world.etcd, "/master").await;
     world
-        .until("a missing key is named", |state| mentions(&state.value, "/master is not in etcd"))
+        .until("a missing key is named", |state| {
+            mentions(&state.value, "/master is not in the store")
+        })
         .await;
     assert_eq!((world.file(), world.host().await), (good, ONE.to_owned()));
     put(&world.etcd, "/cluster", "not JSON").await;

@@ -102,7 +102,7 @@ async fn a_lost_lease_is_seen_and_takes_its_keys_along(server: impl Server) {
 }
 
 /// Does for the store what each agent does, until the result is dropped.
-fn maintained(store: Arc<Store>) -> JoinSet<Infallible> {
+pub(crate) fn maintained(store: Arc<Store>) -> JoinSet<Infallible> {
     JoinSet::from_iter([store.maintain(Duration::from_millis(100), discard())])
 }
 

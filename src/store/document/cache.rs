@@ -40,6 +40,10 @@ pub(super) struct Cache {
 }
 
 impl Cache {
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.copy.as_ref().is_some_and(|(it, _)| it.state.keys.contains_key(key))
+    }
+
     fn revision(&self) -> Revision {
         self.copy.as_ref().map(|(it, _)| it.state.revision).unwrap_or_default()
     }

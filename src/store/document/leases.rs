@@ -27,6 +27,9 @@ const RENEWAL_TRIES: usize = 4;
 /// A command watches an abandoned lease for at most this long.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
+/// The most that an outage of the server adds to a lease.
+const LONGEST_GRACE: Duration = Duration::from_secs(300);
+
 /// A lease as this process has last written it.
 #[derive(Clone)]
 pub(super) struct OwnLease {
@@ -36,7 +39,11 @@ pub(super) struct OwnLease {
 
 /// For each lease its version, and when it expires unless that changes.
 #[derive(Default)]
-pub(super) struct Expiries(BTreeMap<LeaseId, (String, Instant)>);
+pub(super) struct Expiries {
+    ends: BTreeMap<LeaseId, (String, Instant)>,
+    /// Whether the last sweep has failed. The holders may not have reached the server either.
+    pub has_failed: bool,
+}
 
 impl Expiries {
     /// Notes the leases that exist `now`. Returns those that have expired, and when the next unchanged one will.
@@ -45,14 +52,19 @@ impl Expiries {
         listed: Vec<(LeaseId, Object)>,
         now: Instant,
     ) -> (Vec<(LeaseId, String)>, Option<Instant>) {
-        let (mut before, mut expired, mut due) = (std::mem::take(&mut self.0), vec![], vec![]);
+        let (mut before, mut expired, mut due) = (std::mem::take(&mut self.ends), vec![], vec![]);
         for (lease, Object { text, version }) in listed {
-            let known = before.remove(&lease).filter(|it| it.0 == version).map(|it| it.1);
+            let lifetime = Renewal::of(&text).lifetime();
+            // Holders renew three times in a lifetime.
+            let grace =
+                if self.has_failed { LONGEST_GRACE.min(lifetime / 2) } else { Duration::ZERO };
+            let known =
+                before.remove(&lease).filter(|it| it.0 == version).map(|it| it.1.max(now + grace));
             match known {
                 Some(end) if end <= now => expired.push((lease, version.clone())),
                 _ => due.extend(known),
             }
-            self.0.insert(lease, (version, known.unwrap_or(now + Renewal::of(&text).lifetime())));
+            self.ends.insert(lease, (version, known.unwrap_or(now + lifetime)));
         }
         (expired, due.into_iter().min())
     }
@@ -137,7 +149,7 @@ impl Document {
         let mut ended = Vec::from_iter(try_join_all(deleted).await?.into_iter().flatten());
         for lease in used {
             // A list may leave out what pgcm has no right to read. A question for one object fails then.
-            if !expiries.0.contains_key(&lease)
+            if !expiries.ends.contains_key(&lease)
                 && self.objects.get(Name::Lease(lease)).await?.is_none()
             {
                 ended.push(lease);
@@ -173,6 +185,7 @@ mod tests {
         let text = encode(&Renewal { lifetime_s: 10, renewed_unix_ms: 0 });
         let at = |second| begun + Duration::from_secs(second);
         let mut see = |version: &str, second| {
+            expiries.has_failed = second == 200;
             let object = Object { text: text.clone(), version: version.to_owned() };
             let (expired, due) = expiries.note(vec![(LeaseId(1), object)], at(second));
             (expired.len(), due)
@@ -181,5 +194,6 @@ mod tests {
         assert_eq!(see("b", 60), (0, None));
         assert_eq!(see("b", 69), (0, Some(at(70))));
         assert_eq!(see("b", 70), (1, None));
+        assert_eq!(see("b", 200), (0, Some(at(205))), "the server was away");
     }
 }

@@ -23,11 +23,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use slog::{Logger, warn};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
-    model::{Change, Check, Finding, Format, format::MARKER},
+    model::{Change, Check, Finding, Format, format::MARKER, upgrade::INTENT},
     store::{
         Entry, Expect, LeaseId, Put, Snapshot, StoreError, Swap,
         backend::{Backend, Selection, Write},
@@ -45,6 +45,9 @@ use crate::{
 const CONTENTION_LIMIT: Duration = Duration::from_secs(10);
 /// The longest wait before the third try. It doubles with each further one, up to the second value.
 const BACKOFF_MS: (u64, u64) = (20, 640);
+
+/// How many times more often leases are swept during the switch of an upgrade. Its intent must expire before its pause.
+const URGENT_SWEEPS: u32 = 8;
 
 /// A connection to such a store. Its keys need no namespace.
 pub struct Document {
@@ -205,11 +208,9 @@ impl Backend for Document {
         let (mut expiries, mut was_refused) = (Expiries::default(), false);
         loop {
             let swept = self.sweep(&mut expiries).await;
-            if swept.is_err() {
-                // The holders may not have reached the server either. They get a whole lifetime after its return.
-                expiries = Expiries::default();
-            }
-            let next = Instant::now() + interval;
+            expiries.has_failed = swept.is_err();
+            let is_urgent = self.cache.borrow().has(INTENT);
+            let next = Instant::now() + if is_urgent { interval / URGENT_SWEEPS } else { interval };
             let next = swept.iter().flatten().fold(next, |next, due| next.min(*due));
             let error = swept.and(self.archive_history().await).err();
             let refusal = error.filter(|it| matches!(it, StoreError::Refused { .. }));
@@ -218,7 +219,11 @@ impl Backend for Document {
                     "event" => "store.maintain.fail", "error" => %chain(error));
             }
             was_refused = refusal.is_some();
-            sleep_until(next).await;
+            let _ = timeout_at(
+                next,
+                self.cache.subscribe().wait_for(|it| !is_urgent && it.has(INTENT)),
+            )
+            .await;
         }
     }
 

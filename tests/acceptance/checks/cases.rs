@@ -246,7 +246,7 @@ pub(super) const AGENTS: &[Case] = &[
         found: &[(
             "agent-address",
             "refuse",
-            &["/agents/app09/proxy in etcd is not a registration", "delete it"],
+            &["/agents/app09/proxy in the store is not a registration", "delete it"],
         )],
     },
     Case {

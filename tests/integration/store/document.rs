@@ -57,20 +57,20 @@ macro_rules! with_those_of_documents {
 }
 
 async fn a_long_history_keeps_its_newest_entries(server: impl Server) {
-    let (store, value) = (server.client(), |number: u64| format!("\"{number}\"").repeat(6000));
+    let (store, value) = (server.client(), |number: u64| format!("\"{number}\"").repeat(16_000));
     let _agents = [maintained(server.client()), maintained(server.client())];
-    // Together they are larger than any object may be.
-    for number in 10..50 {
+    // Three fit into the archive. All together are larger than any object may be.
+    for number in 38..50 {
         put(&store, &key(number), &value(number)).await;
-        let is_trimmed = async || store.revisions(HISTORY).await.unwrap().len() <= 8;
+        let is_trimmed = async || store.revisions(HISTORY).await.unwrap().len() <= 3;
         eventually("the oldest entry is deleted", is_trimmed).await;
     }
     let entries = server.client().get_last(HISTORY, 100).await.unwrap();
-    let expected = (42..50).rev().map(|it| (key(it), value(it)));
+    let expected = (47..50).rev().map(|it| (key(it), value(it)));
     assert!(entries.into_iter().map(|it| (it.key, it.value)).eq(expected));
-    let amended = history::amend(&store, Put::new(key(45), "new")).await.unwrap();
+    let amended = history::amend(&store, Put::new(key(48), "new")).await.unwrap();
     assert!(matches!(amended, Swap::Done(_)));
-    assert_eq!(server.client().get(&key(45)).await.unwrap().unwrap().value, "new");
+    assert_eq!(server.client().get(&key(48)).await.unwrap().unwrap().value, "new");
 }
 
 async fn a_command_ends_leases_without_agents(server: impl Server) {
@@ -131,10 +131,10 @@ async fn kubernetes_keeps_all_promises() {
 
 async fn a_foreign_object_and_a_missing_right_are_named(server: &ApiServer) {
     let before =
-        server.command("kubectl create configmap foreign --from-literal a=b --output json");
+        server.command("kubectl create configmap foreign --from-literal a=b --output yaml");
     let error = refusal(&server.config("foreign", "pgcm")).await;
     assert!(error.contains("ConfigMap foreign") && error.contains("kubernetes.name"), "{error}");
-    assert_eq!(server.command("kubectl get configmap foreign --output json"), before);
+    assert_eq!(server.command("kubectl get configmap foreign --output yaml"), before);
     let error = refusal(&server.config("own", "nobody")).await;
     assert!(
         error.contains("Role") && error.contains("cannot get resource \"configmaps\""),
