@@ -63,8 +63,8 @@ fn certificate(args: args::CreateCertificate) -> Result<String, CreateError> {
     let authority = Pair::read_authority(&directory).map_err(missing)?;
     let validity = Validity::days(days.into());
     let group = host.strip_prefix("*.");
-    // Each machine of a group has this key, so it never allows calls.
-    let may_call = !server_only && group.is_none();
+    // Each machine of a group has this key, so it allows no calls, unless the nodes share it.
+    let may_call = !server_only && group.is_none_or(|it| it == issue::ANY_DOMAIN);
     let wish = Wish { host: host.clone(), addresses, may_call, validity };
     let pair = issue::certificate(&authority, &wish)?;
     let place = directory.join(group.unwrap_or(&host));

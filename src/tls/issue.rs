@@ -96,6 +96,12 @@ pub fn certified(host: &str) -> String {
     }
 }
 
+/// Containers have names that nobody knows in advance. A machine whose certificate is for `*.` and this domain takes such a
+/// certificate for that of every name.
+pub const ANY_DOMAIN: &str = "any.pgcm.invalid";
+/// A certificate that also has this name may not call agents. Helm can limit the use of a key in no other way.
+pub const SERVER_ONLY: &str = "server-only.pgcm.invalid";
+
 /// Whether a `certificate` has the name of `host`. It does not ask who has signed it.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let parts = ParsedCertificate::try_from(certificate)

@@ -144,7 +144,7 @@ impl Loaded {
             .identity(Identity::from_pem(certificate_pem, key_pem));
         Ok(Self {
             expiry: Expiry { certificate_unix_s: own.ends_unix_s, ca_unix_s },
-            may_call: own.may_call,
+            may_call: own.may_call && !issue::is_for(&chain[0], issue::SERVER_ONLY),
             server: Arc::new(server),
             client,
             files: files.clone(),
@@ -161,7 +161,7 @@ impl Loaded {
         let path = self.files.certificate.clone();
         let other_host =
             || CertificateError::OtherHost { path: path.clone(), host: host.to_owned() };
-        let name = ServerName::try_from(issue::certified(host)).map_err(|_| other_host())?;
+        let name = ServerName::try_from(self.certified(host)).map_err(|_| other_host())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
             .map_err(|error| CertificateError::Unusable {
@@ -189,6 +189,14 @@ impl Loaded {
         })
     }
 
+    /// The name that the certificate of `host` must have.
+    fn certified(&self, host: &str) -> String {
+        // Only a wildcard has both names. A machine that joins cannot get one.
+        let [any, other] = ["a", "b"].map(|it| format!("{it}.{}", issue::ANY_DOMAIN));
+        let is_shared = [&any, &other].iter().all(|it| issue::is_for(&self.chain[0], it));
+        if is_shared { any } else { issue::certified(host) }
+    }
+
     /// The [`pin`] of this machine's key.
     pub fn pin(&self) -> String {
         pin::of_certificate(&self.chain[0]).unwrap_or_default()
@@ -202,7 +210,7 @@ impl Loaded {
 
     /// The configuration of a client that connects only to `host`.
     pub fn client(&self, host: &str) -> ClientTlsConfig {
-        self.client.clone().domain_name(issue::certified(host))
+        self.client.clone().domain_name(self.certified(host))
     }
 }
 

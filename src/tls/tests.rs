@@ -53,6 +53,18 @@ pub(crate) fn certificates(host: &str) -> Arc<Certificates> {
 }
 
 #[test]
+fn only_the_wildcard_of_containers_stands_for_every_name() {
+    let (dir, ca) = (tempfile::tempdir().expect("a directory"), authority());
+    for (name, expected) in
+        [("*.any.pgcm.invalid", true), ("a.any.pgcm.invalid", false), ("*.web.apps", false)]
+    {
+        let files = write(dir.path(), &ca, &signed(&ca, name, now_unix_s() + DAY_S));
+        let read = Loaded::read(&files, "shop-postgres-0").expect("readable");
+        assert_eq!(read.verify("shop-postgres-0").is_ok(), expected, "{name}");
+    }
+}
+
+#[test]
 fn certificates_that_callers_would_refuse_are_named_with_the_remedy() {
     let dir = tempfile::tempdir().expect("a directory");
     let (ca, other, soon) = (authority(), authority(), now_unix_s() + DAY_S);

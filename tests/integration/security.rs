@@ -122,12 +122,16 @@ async fn who_has_no_certificate_for_calls_reaches_no_method_but_health() {
     let server_only = signed(ours, &Wish { may_call: false, ..wish("ops") });
     let foreign = signed(&theirs, &wish("ops"));
     let good = signed(ours, &wish("ops"));
+    let marked = signed(ours, &wish(pgcm::tls::issue::SERVER_ONLY));
     // A method that does not exist stands for one that somebody adds without a thought of who may call it.
     let new = ["/pgcm.v1.Agent/Added", "/pgcm.v2.Agent/Health", "/"].map(str::to_owned);
     for method in methods().iter().chain(&new) {
-        let refused =
-            call(channel(agent.api, ours, None), method).await.expect_err("no certificate");
-        assert_eq!(refused.code(), Code::Unauthenticated, "{method}: {refused}");
+        for own in [None, Some(&marked)] {
+            let refused = call(channel(agent.api, ours, own), method)
+                .await
+                .expect_err("no caller's certificate");
+            assert_eq!(refused.code(), Code::Unauthenticated, "{method}: {refused}");
+        }
         for (what, own) in
             [("expired", &expired), ("server only", &server_only), ("foreign", &foreign)]
         {

@@ -10,7 +10,10 @@ use tonic::{
     transport::server::{TcpConnectInfo, TlsConnectInfo},
 };
 
-use crate::{agent::authority, tls::issue::is_for};
+use crate::{
+    agent::authority,
+    tls::issue::{SERVER_ONLY, is_for},
+};
 
 /// The path of the gRPC health service, which clients may call without a certificate.
 const OPEN: &str = "/grpc.health.v1.Health/";
@@ -21,7 +24,9 @@ const OPEN: &str = "/grpc.health.v1.Health/";
 pub(super) async fn admit(State(signs): State<bool>, request: Request, next: Next) -> Response {
     let is_applicant = signs && authority::OPEN.contains(&request.uri().path());
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-    let is_known = connection.and_then(TlsConnectInfo::peer_certs).is_some();
+    let chain = connection.and_then(TlsConnectInfo::peer_certs);
+    let is_known =
+        chain.is_some_and(|chain| chain.first().is_some_and(|it| !is_for(it, SERVER_ONLY)));
     if is_known || is_applicant || request.uri().path().starts_with(OPEN) {
         return next.run(request).await;
     }
