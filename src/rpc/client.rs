@@ -146,7 +146,7 @@ impl Peer {
         request: pb::PauseRequest,
         limit: Duration,
     ) -> Result<u32, PeerError> {
-        Ok(self.within("pause", limit, self.client().pause(request)).await?.paused)
+        Ok(self.within(super::PAUSE, limit, self.client().pause(request)).await?.paused)
     }
 
     pub async fn hold(&self, request: pb::HoldRequest, limit: Duration) -> Result<(), PeerError> {

@@ -28,3 +28,6 @@ pub const BUSY: &str = "busy";
 pub const TAKEN: &str = "taken";
 /// The agent has no component for such a call.
 pub const NO_PART: &str = "no-part";
+
+/// What a [`PeerError`] calls the request to pause all clients.
+pub const PAUSE: &str = "pause";

@@ -32,6 +32,8 @@ use super::etcd::put;
 pub enum Fault {
     /// An error, nothing done.
     Fail,
+    /// The agent has ended, nothing done.
+    Gone,
     /// No answer, nothing done.
     Hang,
     /// Done, but no answer.

@@ -167,7 +167,8 @@ impl<'a> Drain<'a> {
     async fn look(&self) -> Result<ClientActivity, PeerError> {
         let ((primary, supervise), limit) = (self.primary, self.run.options.health_check_timeout);
         let pooled = self.held.agents().map(|agent| async move {
-            let activity = agent.peer.activity(limit).await?;
+            let activity =
+                self.held.or_leave_out(self.run, &agent.peer, agent.peer.activity(limit)).await?;
             Ok((&**agent, activity))
         });
         let (own, pooled) = tokio::try_join!(supervise.peer.activity(limit), try_join_all(pooled))?;

@@ -17,14 +17,14 @@ use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    model::Stage,
+    model::{Check, Operation, Stage},
     operation::{
         driver::pipeline::{StepError, StepErrorKind},
         driver::run::{CALL_GRACE, Run},
         progress::Event,
     },
     rpc::{
-        Peer, PeerError,
+        PAUSE, Peer, PeerError,
         agent::{Agent, Tier, pausers},
         pb,
     },
@@ -99,6 +99,8 @@ struct PauseRequests {
     served: Option<pb::ServedResponse>,
     /// It has not answered that question. An older agent does not know it.
     is_mute: bool,
+    /// See [`HeldClients::or_leave_out`].
+    is_left_out: bool,
 }
 
 impl PausedAgent {
@@ -117,7 +119,9 @@ impl PausedAgent {
     /// Whether this agent may still hold clients.
     fn is_holding(&self) -> bool {
         let asked = self.asked();
-        (asked.paused_at.is_some() || asked.holds_databases) && asked.resumed_at.is_none()
+        (asked.paused_at.is_some() || asked.holds_databases)
+            && asked.resumed_at.is_none()
+            && !asked.is_left_out
     }
 }
 
@@ -146,7 +150,34 @@ impl HeldClients {
 
     /// The agents that pause.
     pub fn agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
-        self.agents.iter().map(|paused| &paused.agent)
+        self.taking_part().map(|paused| &paused.agent)
+    }
+
+    fn taking_part(&self) -> impl Iterator<Item = &PausedAgent> {
+        self.agents.iter().filter(|paused| !paused.asked().is_left_out)
+    }
+
+    /// The result of a `call` to `peer`. If the primary stops in any case, an agent that is gone or cannot pause is left out
+    /// instead: its failure would cost the clients of all others their pause. Its own pause expires.
+    pub async fn or_leave_out<T: Default>(
+        &self,
+        run: &Run,
+        peer: &Peer,
+        call: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, PeerError> {
+        match call.await {
+            Err(
+                error @ (PeerError::Unreachable { .. } | PeerError::Refused { what: PAUSE, .. }),
+            ) if run.operation == Operation::MANAGER_STOP => {
+                let gone = self.agents.iter().filter(|it| it.agent.peer.name() == peer.name());
+                gone.for_each(|it| it.asked.lock().is_left_out = true);
+                run.add([
+                    Check::AgentHealth.warn(format!("{error}; its clients were not held"), "")
+                ]);
+                Ok(T::default())
+            }
+            answer => answer,
+        }
     }
 
     /// The names of the agents that pause on Postgres nodes.
@@ -197,7 +228,7 @@ impl HeldClients {
 
     /// Whether any agent has yet to confirm that its clients continue.
     pub fn are_waiting(&self) -> bool {
-        self.agents.iter().any(|paused| paused.asked().resumed_at.is_none())
+        self.taking_part().any(|paused| paused.asked().resumed_at.is_none())
     }
 
     /// Pauses all clients, application machines first. Call [`Self::begin`] before.
@@ -212,12 +243,11 @@ impl HeldClients {
 
     /// Holds the `databases` for [`HOLD_LEASE`], and does not wait for their transactions.
     pub async fn hold(&self, run: &Run, databases: &[String]) -> Result<(), StepError> {
-        let calls = self.agents.iter().map(|paused| {
+        let calls = self.taking_part().map(|paused| {
             paused.asked.lock().holds_databases = true;
-            paused
-                .agent
-                .peer
-                .hold(self.hold_request(run.claim(), databases, Duration::ZERO), HOLD_LEASE / 2)
+            let (peer, request) =
+                (&paused.agent.peer, self.hold_request(run.claim(), databases, Duration::ZERO));
+            self.or_leave_out(run, peer, peer.hold(request, HOLD_LEASE / 2))
         });
         let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
         StepError::unless_empty(&errors)
@@ -244,7 +274,10 @@ impl HeldClients {
         let (round, limit) = (self.tries.lock().round, run.options.resume_timeout);
         let request = pb::ResumeRequest { attempt: Some(run.claim()), round, kept: kept.to_vec() };
         let holding = self.agents.iter().filter(|paused| paused.is_holding());
-        let calls = holding.map(|paused| paused.agent.peer.resume(request.clone(), limit));
+        let calls = holding.map(|paused| {
+            let peer = &paused.agent.peer;
+            self.or_leave_out(run, peer, peer.resume(request.clone(), limit))
+        });
         let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
         StepError::unless_empty(&errors)?;
         let mut tries = self.tries.lock();
@@ -282,10 +315,11 @@ impl HeldClients {
             ));
         }
         let mut calls = Vec::new();
-        for paused in self.agents.iter().filter(|paused| tiers.contains(&paused.tier)) {
+        for paused in self.taking_part().filter(|paused| tiers.contains(&paused.tier)) {
             paused.asked.lock().paused_at.get_or_insert(now);
             let peer = &paused.agent.peer;
-            calls.push((peer.name().to_owned(), self.pause_agent(run, peer, this, now..until)));
+            let pause = self.pause_agent(run, peer, this, now..until);
+            calls.push((peer.name().to_owned(), self.or_leave_out(run, peer, pause)));
         }
         // Each moment counts against the budget, and the next try can report other errors.
         let others_wait = if this.is_repeatable { Duration::ZERO } else { OTHER_ERRORS_WAIT };

@@ -250,3 +250,19 @@ async fn a_switch_obeys_the_veto_admits_held_clients_and_is_reported_as_planned(
     };
     assert_eq!(eventually("the new primary is reported", changed).await["planned"], "yes");
 }
+
+/// As when a drain takes the pods of a pooler and of the primary together.
+#[tokio::test]
+async fn an_agent_that_ends_before_the_pause_stops_a_failover_but_not_the_hold_for_the_manager() {
+    let (_server, store, cluster) = start().await;
+    let primary = Restarts(store.view().await.unwrap().unwrap().primary);
+    let context = context(&store, options("ops"));
+    cluster.fault("app01/proxy pause", crate::support::fake_cluster::Fault::Gone);
+    let held = Box::pin(driver::run(&context, || ManagerStop::new("pg01", &primary))).await.0;
+    assert_eq!(held.exit, Exit::Done, "{held}");
+    assert!(held.findings.iter().any(|it| it.finding.message.contains("app01/proxy")), "{held}");
+    assert!(cluster.calls().iter().any(|it| it.starts_with("pg01/") && it.ends_with(" pause")));
+    assert_eq!(cluster.paused(), [""; 0]);
+    let moved = Box::pin(driver::run(&context, Failover::default)).await.0;
+    assert_eq!(moved.exit, Exit::PutBack, "{moved}");
+}

@@ -70,6 +70,7 @@ impl FakeAgent {
             None | Some(Fault::Busy) => effect().await.map(Response::new),
             Some(Fault::Fail) if call == "pause" => Err(busy()),
             Some(Fault::Fail) => Err(told()),
+            Some(Fault::Gone) => Err(Status::unavailable("connection refused")),
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::Waits) => {
                 self.wait_for_restart(call, Fault::Waits).await;
