@@ -107,6 +107,8 @@ pub(crate) struct Daemon {
     recovery: Recovery,
     pub(crate) gate: SharedGate,
     pub(crate) stop: CancellationToken,
+    /// Operations of this daemon read it while they hold clients.
+    pub(crate) at_work: Arc<tokio::sync::RwLock<()>>,
     pub(crate) log: Logger,
     kind: AgentKind,
     pub(crate) certificates: Arc<Certificates>,
@@ -170,6 +172,7 @@ impl Daemon {
             gate,
             certificates,
             api: Arc::default(),
+            at_work: Arc::default(),
             stop,
             log,
             kind,
@@ -282,7 +285,11 @@ impl Daemon {
     pub(crate) async fn run(self) -> bool {
         let pauser = &self.pauser;
         let flowing = async {
-            let _ = tokio::time::timeout(DRAIN, pauser.drain()).await;
+            let drained = async {
+                drop(self.at_work.write().await);
+                pauser.drain().await;
+            };
+            let _ = tokio::time::timeout(DRAIN, drained).await;
             pauser.stop().await;
         };
         let signalled = self.tasks.run(&self.log, self.stop, flowing, GRACE).await;

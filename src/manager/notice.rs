@@ -6,7 +6,7 @@ use pgcm_system::{files, stop_notice};
 use tokio::{
     net::{UnixListener, UnixStream},
     task::JoinSet,
-    time::sleep,
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -19,8 +19,8 @@ pub trait StopInterceptor: Send + Sync {
     fn is_ready(&self) -> bool;
 
     /// Runs `stop` once no client would get an error, and lets clients continue when they can. If they cannot be taken
-    /// away, it drops `stop`.
-    async fn intercept(&self, stop: Task);
+    /// away, it drops `stop`. The cluster manager waits for `limit`.
+    async fn intercept(&self, stop: Task, limit: Duration);
 }
 
 /// A cluster manager that is about to stop Postgres. It continues when this is dropped.
@@ -32,12 +32,26 @@ pub(super) struct Caller {
 impl Caller {
     /// Makes it wait. That works only at once.
     pub(super) fn hold(&mut self) {
-        let stream = Arc::clone(&self.stream);
+        self.hold_for(Duration::MAX);
+    }
+
+    /// The same for `limit`. It continues [`stop_notice::NEXT_LIMIT`] later.
+    pub(super) fn hold_for(&mut self, limit: Duration) {
+        let (stream, begun) = (Arc::clone(&self.stream), Instant::now());
+        self.beat.abort_all();
         self.beat.spawn(async move {
-            while stream.writable().await.is_ok() && stream.try_write(b"w").is_ok() {
+            while begun.elapsed() < limit
+                && stream.writable().await.is_ok()
+                && stream.try_write(b"w").is_ok()
+            {
                 sleep(stop_notice::BEAT).await;
             }
         });
+    }
+
+    /// Lets it send SIGINT to its process `pid`. Returns whether the request was sent.
+    pub(super) fn interrupt(&self, pid: i32) -> bool {
+        self.stream.try_write(&stop_notice::interrupt_request(pid)).is_ok()
     }
 
     /// Whether it has given up waiting.

@@ -25,6 +25,15 @@ pub struct PidFile {
     pub phase: Option<Phase>,
 }
 
+/// Whether a process of Postgres runs with this number. In another container, the number that Postgres reports stands for
+/// another process or for none.
+pub fn is_server(pid: u32) -> bool {
+    let name = pgcm_system::proc::name(pid).unwrap_or_default();
+    // The program can have any name, but only some users may see its directory.
+    ["postgres", "postmaster"].contains(&&*name)
+        || std::fs::exists(format!("/proc/{pid}/cwd/postmaster.pid")).unwrap_or(false)
+}
+
 impl PidFile {
     /// Reads the file in the data directory `pgdata`. It may be out of date.
     pub fn read(pgdata: &Path) -> Option<Self> {

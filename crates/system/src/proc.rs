@@ -15,6 +15,11 @@ pub fn runs(pid: u32) -> bool {
     process(pid).is_some_and(|it| it.is_alive())
 }
 
+/// The name of the program that a process runs, as `ps` shows it. `None` if it has ended.
+pub fn name(pid: u32) -> Option<String> {
+    stat(pid).filter(|_| runs(pid)).map(|it| it.comm)
+}
+
 /// How many seconds of a processor's time a process has used. 0 if it has ended.
 pub fn cpu_seconds(pid: u32) -> u64 {
     stat(pid).map_or(0, |it| (it.utime + it.stime) / procfs::ticks_per_second())

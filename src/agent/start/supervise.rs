@@ -202,6 +202,7 @@ fn interceptor(
         mover: Arc::clone(mover),
         latest: latest.clone(),
         turn: Arc::default(),
+        at_work: Arc::clone(&daemon.at_work),
     };
     config.failover.hold_for_manager.then(|| Arc::new(evacuator) as _)
 }

@@ -9,7 +9,7 @@ use pgcm_postgres::standby::Standby;
 use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{
-    sync::{OwnedMutexGuard, watch},
+    sync::{OwnedMutexGuard, RwLock, watch},
     time::{Instant, sleep, timeout_at},
 };
 
@@ -60,6 +60,8 @@ pub struct ClientEvacuator {
     pub latest: watch::Receiver<Arc<Latest>>,
     /// Locked until the stopped primary is back or replaced. Stop notices until then belong to the same stop.
     pub turn: Arc<tokio::sync::Mutex<()>>,
+    /// Read while the operation runs. supervise ends only afterwards: a sidecar gets its signal in the middle of the move.
+    pub at_work: Arc<RwLock<()>>,
 }
 
 #[tonic::async_trait]
@@ -68,7 +70,9 @@ impl StopInterceptor for ClientEvacuator {
         let latest = self.latest.borrow();
         // The cluster manager may show the stop already, so the published view says which role this node has for clients.
         let view = latest.view();
-        latest.observed.as_ref().is_ok_and(Observation::has_quorum)
+        // A cluster manager that exits may be silent for long before it stops a standby.
+        let is_standby = latest.local.as_ref().is_ok_and(|it| it.in_recovery);
+        latest.observed.as_ref().map_or(is_standby, Observation::has_quorum)
             && view
                 .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))
             && !self.context.store.is_passive()
@@ -76,26 +80,24 @@ impl StopInterceptor for ClientEvacuator {
             && self.turn.try_lock().is_ok()
     }
 
-    async fn intercept(&self, stop: Task) {
-        let begun = Instant::now();
+    async fn intercept(&self, stop: Task, limit: Duration) {
+        let (begun, at_work) = (Instant::now(), self.at_work.read().await);
+        let budget = EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(CHECKPOINT + LAST_TRY));
+        let earlier_ends = begun + EARLIER_MOVE.min(budget);
         let (before, mut holder) =
             tokio::join!(self.mover.before(), hand_over::holder(&self.context.store));
         if before.as_ref().is_ok_and(Before::is_primary) {
             let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
             if is_moving {
                 // That failover has made this node the primary, and is about to send clients here.
-                let _ = timeout_at(
-                    begun + EARLIER_MOVE,
-                    hand_over::until_no_failover(&self.context.store),
-                )
-                .await;
+                let _ = timeout_at(earlier_ends, hand_over::until_no_failover(&self.context.store))
+                    .await;
             }
-            if self.await_standbys(begun).await || is_moving {
+            if self.await_standbys(begun, earlier_ends).await || is_moving {
                 holder = hand_over::holder(&self.context.store).await;
             }
         }
-        let drain =
-            DRAIN.min(EARLIER_MOVE_AND_DRAIN.saturating_sub(begun.elapsed())).max(LEAST_DRAIN);
+        let drain = DRAIN.min(budget.saturating_sub(begun.elapsed())).max(LEAST_DRAIN);
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.context.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
@@ -109,6 +111,7 @@ impl StopInterceptor for ClientEvacuator {
             let announced = DelayedStop { mover: Arc::clone(&self.mover), before, stop };
             self.hold(announced, holder.map(|it| it.id), drain).await;
         } else {
+            drop(at_work);
             self.context.stop.run_until_cancelled(self.send_readers_away(before, stop)).await;
         }
     }
@@ -117,7 +120,7 @@ impl StopInterceptor for ClientEvacuator {
 impl ClientEvacuator {
     /// Waits for standbys to connect to this primary: the cluster manager may promote one that has not, and lose all
     /// commits here. Returns whether it has waited.
-    async fn await_standbys(&self, begun: Instant) -> bool {
+    async fn await_standbys(&self, begun: Instant, until: Instant) -> bool {
         let mut missing = Vec::new();
         let all_follow = async {
             // A Postgres that does not answer must stop at once.
@@ -139,7 +142,7 @@ impl ClientEvacuator {
                 sleep(STANDBYS_POLL).await;
             }
         };
-        if timeout_at(begun + EARLIER_MOVE, all_follow).await.is_err() {
+        if timeout_at(until, all_follow).await.is_err() {
             warn!(self.context.log, "not all standbys are connected to this primary, and its stop cannot wait longer";
                 "event" => "escort.standbys.fail", "standbys" => missing.join(", "));
         }

@@ -131,7 +131,12 @@ impl<R: Run + 'static> PacemakerManager<R> {
         caller.hold();
         match timeout(WANTED_LIMIT, self.roles()).await {
             Ok(Ok(view)) if is_wanted(&view, &self.node) => {
-                interceptor.intercept(Box::pin(async move { drop(caller) })).await
+                interceptor
+                    .intercept(
+                        Box::pin(async move { drop(caller) }),
+                        pgcm_system::stop_notice::LONGEST,
+                    )
+                    .await
             }
             Ok(Ok(_)) => {
                 info!(log, "Postgres stops after a failure, so no client is held"; "event" => "pacemaker.notice.skip")

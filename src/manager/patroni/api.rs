@@ -1,6 +1,9 @@
 //! Patroni's REST API.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use pgcm_system::{
@@ -89,6 +92,9 @@ pub struct Api {
     /// Whether pgcm's configuration has none, so that Patroni's own is read.
     finds_login: bool,
     turn: Turn,
+    /// See [`Self::delegate`].
+    delegate: Mutex<Weak<String>>,
+    turn_of_delegate: Turn,
 }
 
 impl Api {
@@ -124,11 +130,24 @@ impl Api {
             finds_login: login.is_none(),
             login: Mutex::new(login),
             turn: Turn::default(),
+            delegate: Mutex::default(),
+            turn_of_delegate: Turn::default(),
         })
     }
 
     pub(super) fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Sends requests about the whole cluster to the member at `url`, until the result is dropped.
+    pub(super) fn delegate(&self, url: String) -> Arc<String> {
+        let url = Arc::new(url);
+        *self.delegate.lock() = Arc::downgrade(&url);
+        url
+    }
+
+    pub(super) fn is_delegated(&self) -> bool {
+        self.delegate.lock().strong_count() > 0
     }
 
     pub async fn cluster(&self) -> Result<Cluster, PatroniError> {
@@ -341,21 +360,25 @@ impl Api {
     }
 
     async fn in_turn(&self, request: Prepared, limit: Duration) -> Result<String, PatroniError> {
-        let answer = self.turn.take(limit, request.send(LONGEST.max(limit))).await;
+        let turn = if request.url == self.url { &self.turn } else { &self.turn_of_delegate };
+        let answer = turn.take(limit, request.send(LONGEST.max(limit))).await;
         answer.unwrap_or_else(|| Err(PatroniError::Late { url: self.url.clone(), limit }))
     }
 
     /// Only a request that changes something needs the password.
     fn prepare(&self, method: Method, path: &str, body: Option<&Value>) -> Prepared {
         let (name, changes) = (format!("{method} {path}"), method != Method::GET);
-        let mut request = self.client.request(method, format!("{}{path}", self.url));
+        let delegate =
+            self.delegate.lock().upgrade().filter(|_| ["/cluster", "/config"].contains(&path));
+        let url = delegate.as_deref().unwrap_or(&self.url).clone();
+        let mut request = self.client.request(method, format!("{url}{path}"));
         if let Some(body) = body {
             request = request.json(body);
         }
         if let Some((user, word)) = self.login.lock().as_ref().filter(|_| changes) {
             request = request.basic_auth(user, Some(word));
         }
-        Prepared { name, url: self.url.clone(), request }
+        Prepared { name, url, request }
     }
 }
 

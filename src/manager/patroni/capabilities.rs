@@ -139,7 +139,9 @@ impl LateSyncStandby for PatroniManager {
             tokio::time::sleep(shortcut::RELOAD).await;
         }
         // A Patroni that stops Postgres by itself says `restarting`, unless the primary moves.
-        let moves = async || self.api.own().await.is_ok_and(|own| own.state == "stopping");
+        let moves = async || {
+            self.api.is_delegated() || self.api.own().await.is_ok_and(|own| own.state == "stopping")
+        };
         if hastens
             && (target.is_some() || moves().await)
             && shortcut::prepare(&self.api, self.seen().await?, target).await?

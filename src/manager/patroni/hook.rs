@@ -2,7 +2,7 @@
 //!
 //! Patroni sends its signal, finds Postgres still running, and looks again after a second, while clients wait. So supervise
 //! stops Postgres itself, if clients are held for exactly this stop. If pgcm has not asked for it, but a person has, the
-//! [`StopInterceptor`] holds them first. In all other cases nothing happens.
+//! [`StopInterceptor`] holds them first. The same holds if Patroni is [exiting](super::exiting). In all other cases nothing happens.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,8 +16,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_postgres::{control_file::ControlFile, observer::LocalPostgres, pid_file::PidFile};
-use pgcm_system::{poll, span::millis};
+use pgcm_postgres::{
+    control_file::ControlFile,
+    observer::LocalPostgres,
+    pid_file::{PidFile, is_server},
+};
+use pgcm_system::{poll, span::millis, stop_notice::LONGEST};
 use slog::{Logger, info, warn};
 use tokio::{
     task::spawn_blocking,
@@ -29,7 +33,7 @@ use crate::{
     manager::{
         MoveRequest,
         notice::{self, Caller, StopInterceptor},
-        patroni::PatroniManager,
+        patroni::{PatroniManager, exiting::Exiting},
     },
     model::{FAILOVER, Phase},
     store::Store,
@@ -77,12 +81,20 @@ impl Hook {
             self.stop(&caller).await;
         } else if let Some(interceptor) = self.interceptor.clone().filter(|it| it.is_ready()) {
             caller.hold();
-            if timeout(WANTED_LIMIT, self.is_wanted()).await == Ok(true) {
+            let (is_wanted, exiting) =
+                tokio::join!(timeout(WANTED_LIMIT, self.is_wanted()), self.manager.exiting());
+            if is_wanted == Ok(true) {
                 let stop = async move {
                     self.stop(&caller).await;
                     self.manager.regain_standby(self.log.clone());
                 };
-                interceptor.intercept(Box::pin(stop)).await;
+                interceptor.intercept(Box::pin(stop), LONGEST).await;
+            } else if let Some(Exiting { delegate, limit }) = exiting {
+                let _delegated = self.manager.api.delegate(delegate);
+                caller.hold_for(limit);
+                interceptor
+                    .intercept(Box::pin(async move { self.stop(&caller).await }), limit)
+                    .await;
             }
         }
     }
@@ -111,34 +123,34 @@ impl Hook {
     async fn stop_for_move(&self, caller: &Caller, request: &MoveRequest) {
         let begun = Instant::now();
         let decision = async { tokio::join!(self.holds_lock(), self.postmaster()) };
-        let Ok((true, Some((pid, data)))) = timeout(DECISION_LIMIT, decision).await else { return };
-        if self.manager.open_request().as_ref() != Some(request) || !signal(caller, pid) {
+        let Ok((true, Some(server))) = timeout(DECISION_LIMIT, decision).await else { return };
+        if self.manager.open_request().as_ref() != Some(request) || !server.signal(caller) {
             return;
         }
         let withdrawal = self.manager.asked().and_then(|asked| asked.withdrawal);
         let withdrawn = OptionFuture::from(withdrawal.as_ref().map(|it| it.now()));
-        if tokio::join!(self.has_ended(pid, data), withdrawn).0 {
+        if tokio::join!(self.has_ended(&server), withdrawn).0 {
             info!(self.log, "stopped Postgres for the planned failover"; "event" => "patroni.stop.done",
                 "took_ms" => millis(begun.elapsed()), "to" => &request.target);
         }
     }
 
     async fn stop(&self, caller: &Caller) {
-        if let Ok(Some((pid, data))) = timeout(DECISION_LIMIT, self.postmaster()).await
-            && signal(caller, pid)
+        if let Ok(Some(server)) = timeout(DECISION_LIMIT, self.postmaster()).await
+            && server.signal(caller)
         {
-            self.has_ended(pid, data).await;
+            self.has_ended(&server).await;
         }
     }
 
     /// Waits for the end of Postgres, for as long as that is faster than leaving it to Patroni.
-    async fn has_ended(&self, pid: Pid, data: PathBuf) -> bool {
+    async fn has_ended(&self, server: &Postmaster) -> bool {
         let begun = Instant::now();
         let patience = async {
-            let _ = timeout(CHECKPOINT_LIMIT, self.await_checkpoint(data)).await;
+            let _ = timeout(CHECKPOINT_LIMIT, self.await_checkpoint(server.data.clone())).await;
             sleep(STOP_LIMIT).await;
         };
-        let is_gone = || kill(pid, None) == Err(Errno::ESRCH);
+        let is_gone = || server.is_gone();
         let has_ended = tokio::select! {
             has_ended = poll::until(CHECKPOINT_LIMIT + STOP_LIMIT, POLL_INTERVAL, is_gone) => has_ended,
             () = patience => false,
@@ -178,16 +190,40 @@ impl Hook {
         holder.is_some_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
     }
 
-    /// The process of Postgres, and its data directory.
-    async fn postmaster(&self) -> Option<(Pid, PathBuf)> {
-        let directory = self.manager.postgres.data_directory().await.ok()??;
-        Some((Pid::from_raw(i32::try_from(PidFile::read(&directory)?.pid).ok()?), directory))
+    async fn postmaster(&self) -> Option<Postmaster> {
+        let data = self.manager.postgres.data_directory().await.ok()??;
+        let pid = PidFile::read(&data)?.pid;
+        Some(Postmaster {
+            pid: Pid::from_raw(i32::try_from(pid).ok()?),
+            is_visible: is_server(pid),
+            data,
+        })
     }
 }
 
-/// Begins a fast shutdown, as Patroni's own. Both may ask for it.
-///
-/// If the `caller` has gone on, the server may be another one, and a standby.
-fn signal(caller: &Caller, pid: Pid) -> bool {
-    !caller.is_gone() && kill(pid, Signal::SIGINT).is_ok()
+struct Postmaster {
+    pid: Pid,
+    /// False if supervise runs in a container that does not share its processes with Postgres.
+    is_visible: bool,
+    data: PathBuf,
+}
+
+impl Postmaster {
+    /// Begins a fast shutdown, as Patroni's own. Both may ask for it.
+    ///
+    /// If the `caller` has gone on, the server may be another one, and a standby.
+    fn signal(&self, caller: &Caller) -> bool {
+        match self.is_visible {
+            _ if caller.is_gone() => false,
+            true => kill(self.pid, Signal::SIGINT).is_ok(),
+            false => caller.interrupt(self.pid.as_raw()),
+        }
+    }
+
+    fn is_gone(&self) -> bool {
+        match self.is_visible {
+            true => kill(self.pid, None) == Err(Errno::ESRCH),
+            false => !self.data.join("postmaster.pid").exists(),
+        }
+    }
 }

@@ -110,7 +110,7 @@ fn written(own: &Value) -> Option<WrittenTimeline> {
 }
 
 /// The page `path` of the member at `api_url`. Whoever can write to the store cannot choose another page.
-fn page(api_url: &str, path: &str) -> Option<Url> {
+pub(super) fn page(api_url: &str, path: &str) -> Option<Url> {
     Url::parse(api_url).ok()?.join(path).ok()
 }
 

@@ -4,6 +4,7 @@ pub mod answers;
 pub mod api;
 mod asynchronous;
 mod capabilities;
+mod exiting;
 mod follower;
 pub mod hook;
 mod hook_setting;
@@ -233,14 +234,17 @@ impl ClusterManager for PatroniManager {
         &self,
         measure: bool,
     ) -> Result<(Observation, Vec<Cascade>), ManagerError> {
-        let asked = Instant::now();
+        let (asked, was_delegated) = (Instant::now(), self.api.is_delegated());
         let cluster = self.api.cluster().await?;
         *self.has_withdrawn_request.lock() = cluster.has_withdrawn_request();
         // Publishing needs only the roles.
         let dynamic = self.known(self.api.dynamic_now().await);
         let (is_leader, lock) =
             (leaders(&cluster) == [self.node.as_str()], leader_lock::of(&cluster, &dynamic));
-        self.polled.send_replace(Some(Polled { asked, is_leader, lock }));
+        // The answer of another member is no sign that this one renews its lock.
+        if !was_delegated && !self.api.is_delegated() {
+            self.polled.send_replace(Some(Polled { asked, is_leader, lock }));
+        }
         let mut cascades = cascades(&cluster);
         for cascade in cascades.iter_mut().filter(|_| measure) {
             let is_it = |member: &&answers::Member| member.name == cascade.standby.name;

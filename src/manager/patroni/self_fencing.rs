@@ -14,8 +14,8 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_postgres::pid_file::PidFile;
-use pgcm_system::{clock, files, proc, span::millis};
+use pgcm_postgres::pid_file::{PidFile, is_server};
+use pgcm_system::{clock, files, span::millis};
 use serde::{Deserialize, Serialize};
 use slog::{Logger, error, warn};
 use tokio::time::{sleep, timeout};
@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The same in maintenance mode, which can last for hours.
 const PAUSED_INTERVAL: Duration = Duration::from_millis(500);
 /// The `application_name` of the session in which Patroni's main loop asks Postgres, just before it renews the lock.
-const HEARTBEAT: &str = "Patroni heartbeat";
+pub(super) const HEARTBEAT: &str = "Patroni heartbeat";
 /// Before version 3.2, the main loop shares a session of this name with the API.
 const SHARED_SESSION: &str = "Patroni";
 
@@ -126,7 +126,7 @@ fn remembered(file: &Path) -> Option<(GuardedServer, LockDeadline)> {
 /// The postmaster in `data_directory`, unless it is a standby.
 fn running_primary(data_directory: &Path) -> Option<u32> {
     let is_standby = data_directory.join("standby.signal").exists();
-    PidFile::read(data_directory).map(|it| it.pid).filter(|pid| !is_standby && proc::runs(*pid))
+    PidFile::read(data_directory).map(|it| it.pid).filter(|pid| !is_standby && is_server(*pid))
 }
 
 impl GuardedServer {
@@ -144,7 +144,7 @@ impl GuardedServer {
 
 impl PatroniManager {
     /// When Patroni last began a query in its session with this `name`.
-    async fn last_query(&self, name: &str) -> Option<Instant> {
+    pub(super) async fn last_query(&self, name: &str) -> Option<Instant> {
         let asked = Instant::now();
         asked.checked_sub(timeout(BRIEF, self.postgres.since_last_query(name)).await.ok()?.ok()??)
     }

@@ -86,7 +86,7 @@ impl Connection {
             tokio::time::sleep(if self.is_here { ENDING } else { LOOKS_AGAIN }).await;
         }
         // A signal wakes the replay. If this process may not send signals, it continues a little later.
-        if self.is_here {
+        if self.is_here && crate::pid_file::is_server(startup.unsigned_abs()) {
             let _ = kill(Pid::from_raw(startup), Signal::SIGHUP);
         }
         Ok(Some(blockers))
