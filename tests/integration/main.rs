@@ -9,6 +9,7 @@ mod admission;
 mod ancestor;
 mod blockers;
 mod by_name;
+mod chart;
 mod checks;
 mod constraints;
 mod daemons;
