@@ -6,7 +6,8 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench production check dependencies unit build images integration quickack security acceptance faults \
-  interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config
+  interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config \
+  container-images kubernetes compose
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -57,7 +58,7 @@ acceptance: setup ## a Docker cluster under load; CLUSTER=plain|patroni TESTS="w
 applications: setup ## failovers next to jobs, a job queue and real drivers; N=3 CLUSTER=plain|patroni TESTS="word …"
 	@docker/applications
 
-faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni
+faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni|consul
 	@docker/faults
 
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
@@ -66,11 +67,11 @@ interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLU
 production: setup ## measure failovers with delay, many databases or much load; ROWS="name …" N=10 OLD=commit CLUSTER=patroni
 	@docker/production $(ROWS)
 
-onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded|archived
+onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded|archived|consul
 	@docker/onboarding $(or $(LAYOUT),debian)
 
-twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating" EVENTS="name …" SEED=1 OLD=commit
-	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating); do docker/twins $$it || status=1; done; exit $$status
+twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating consul" EVENTS="name …" SEED=1 OLD=commit
+	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating consul); do docker/twins $$it || status=1; done; exit $$status
 
 rollout: setup ## a major upgrade in three commands; WHAT="next kills moves machines times" CLUSTER=patroni
 	@docker/rollout $(or $(WHAT),next)
@@ -99,6 +100,15 @@ playbook: package ## let deploy/ansible make a cluster of new machines; DEBIAN=b
 
 container: package ## restart the containers of deploy/container one after the other during failovers, under load
 	@docker/container
+
+container-images: ## the images pgcm-pgbouncer and pgcm-postgres of deploy/container
+	@./start-cluster.sh image --kubernetes
+
+kubernetes: setup ## the Helm chart under load; WHAT="delete rollout outage …" N=1 MODE=sync|async
+	@docker/kubernetes $(WHAT)
+
+compose: setup ## the cluster of deploy/container/cluster under load
+	@docker/compose
 
 config: setup ## renew what is generated from the program: config/config.toml and the reference in docs/
 	@DOCS=1 TESTS=generated_files tests/unit

@@ -7,7 +7,7 @@ usage() {
   cat <<'TEXT'
 Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|forky|sid] [--mode sync|quorum|async]
                           [--manager pacemaker|patroni] [--plain] [--monitoring] [--upgrade] [--old-postgres]
-                          [--without-pgcm]
+                          [--store etcd|consul] [--kubernetes] [--without-pgcm]
 
   up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, add pgcm with `init`
           and `join`, and wait until everything is healthy (the default). Can be repeated; installs a
@@ -16,7 +16,7 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
           Does `up` first if there is no cluster
   down    remove the containers, the network and the data
   logs    print the latest log lines of every node
-  image   only build the node image
+  image   only build the node image; with --kubernetes, the two images of deploy/container
 
   --debian  13, trixie (the default): Postgres 17, Pacemaker 3.0
             12, bookworm: Postgres 15, Pacemaker 2.1
@@ -25,6 +25,9 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
   --mode    the resource agent's rep_mode (default sync); a running cluster is switched
   --manager what runs Postgres: pacemaker (the default) or patroni, whose synchronous_mode is
             then set by --mode; a running cluster keeps what it has
+  --store   consul: Patroni and pgcm use Consul, and no etcd runs; needs micromamba
+  --kubernetes  a Kubernetes in one container instead, with the Helm chart; needs micromamba.
+            demo deletes the primary's pod. Of the other options only --mode applies
   --plain   Debian's packages with Debian's configuration, changed only by the commands of
             docs/guides/set-up-pacemaker.md. The other cluster is tuned for a machine that
             all nodes share
@@ -41,6 +44,7 @@ Environment:
   PGCM_BINARY     install this pgcm instead of building one
   PGCM_MODE       same as --mode, which takes precedence
   PGCM_MANAGER    same as --manager, which takes precedence
+  PGCM_STORE      same as --store, which takes precedence
   PGCM_PLAIN      1: same as --plain
   PGCM_DISK_MB    size of a separate disk for each node's Postgres (needs root, for loop devices)
   PGCM_HARDENED   1: a new cluster with Patroni gets a stand-in for a watchdog, failsafe_mode, and a ttl of 20 s,
@@ -74,6 +78,10 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$root/docker/lib/plain.sh"
 # shellcheck source=docker/lib/patroni.sh
 . "$root/docker/lib/patroni.sh"
+# shellcheck source=docker/lib/consul.sh
+. "$root/docker/lib/consul.sh"
+# shellcheck source=docker/lib/kubernetes.sh
+. "$root/docker/lib/kubernetes.sh"
 # shellcheck source=docker/lib/health.sh
 . "$root/docker/lib/health.sh"
 # shellcheck source=docker/lib/logs.sh
@@ -96,10 +104,14 @@ nodes=("${pg_nodes[@]}" app01)
 invocation="./start-cluster.sh "
 [ "$cluster" = pgcm ] || invocation="PGCM_CLUSTER=$cluster ./start-cluster.sh "
 
+# Whether that playground is asked for, or runs and no other is asked for.
+is_in_kubernetes() { [ -n "$wants_kubernetes" ] || { [ -z "$wanted_kind$wanted_manager$wanted_store" ] && has_kubernetes; }; }
+
 up() {
   local existing existing_debian existing_kind
   need_docker
   check_names_are_ours
+  if is_in_kubernetes; then up_in_kubernetes; return; fi
   existing=$(finished_cluster)
   read -r existing_debian existing_kind <<< "$existing" || true
   debian=${wanted_debian:-${existing_debian:-trixie}}
@@ -108,7 +120,9 @@ up() {
   kind=${wanted_kind:-${existing_kind:-playground}}
   [ "$kind" != patroni ] || check_patroni_mode
   need_binary
-  if [ "$existing" = "$debian $kind" ]; then
+  store=${wanted_store:-$(existing_store)}
+  [ "$kind" = patroni ] || store=etcd
+  if [ "$existing $(existing_store)" = "$debian $kind $store" ]; then
     revive
     switch_mode || fail "the replication mode could not be switched; see above"
   else
@@ -144,6 +158,7 @@ create() {
   remove_cluster
   check_ports_are_free
   need_image
+  [ "$store" = etcd ] || need_programs
   check_binary_runs
   collect_pgcm
   make_nodes
@@ -166,12 +181,15 @@ image() {
   need_docker
   debian=${wanted_debian:-trixie}
   kind=${wanted_kind:-playground}
-  need_image
+  if [ -z "$wants_kubernetes" ]; then need_image; return; fi
+  need_binary
+  need_container_images
 }
 
 logs() {
   local node
   need_docker
+  if has_kubernetes; then kubernetes_logs; return; fi
   for node in "${nodes[@]}"; do node_logs "$node"; done
 }
 
@@ -181,6 +199,8 @@ main() {
   wanted_mode=${PGCM_MODE:-}
   wanted_kind=${PGCM_PLAIN:+plain}
   wanted_manager=${PGCM_MANAGER:-}
+  wanted_store=${PGCM_STORE:-}
+  wants_kubernetes=
   wanted_monitoring=
   wants_upgrade=
   wants_old=
@@ -194,6 +214,9 @@ main() {
       --mode=*) wanted_mode=${1#*=} ;;
       --manager) [ $# -gt 1 ] || fail "--manager needs pacemaker or patroni"; wanted_manager=$2; shift ;;
       --manager=*) wanted_manager=${1#*=} ;;
+      --store) [ $# -gt 1 ] || fail "--store needs etcd or consul"; wanted_store=$2; shift ;;
+      --store=*) wanted_store=${1#*=} ;;
+      --kubernetes) wants_kubernetes=1 ;;
       --plain) wanted_kind=plain ;;
       --monitoring) wanted_monitoring=1 ;;
       --upgrade) wants_upgrade=1 wants_old=1 ;;
@@ -213,6 +236,13 @@ main() {
   case "$wanted_mode" in
     ''|sync|quorum|async) ;;
     *) fail "--mode takes sync, quorum or async, not '$wanted_mode'" ;;
+  esac
+  [[ -z $wants_kubernetes || -z ${wanted_debian#trixie}${wanted_manager#patroni}$wanted_kind$wanted_store$wanted_monitoring$wants_old$without_pgcm ]] \
+    || fail "--kubernetes can be used only with --mode"
+  case "$wanted_store" in
+    ''|etcd) ;;
+    consul) [ "${wanted_manager:=patroni}" = patroni ] || fail "the playground has Consul only with --manager patroni" ;;
+    *) fail "--store takes etcd or consul, not '$wanted_store'" ;;
   esac
   case "$wanted_manager" in
     ''|pacemaker) ;;

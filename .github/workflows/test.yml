@@ -24,6 +24,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
+      - uses: mamba-org/setup-micromamba@v2
       - run: make test
       - if: failure()
         uses: actions/upload-artifact@v4

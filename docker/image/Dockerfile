@@ -69,7 +69,7 @@ RUN . /etc/os-release \
  && printf 'Package: *\nPin: release n=%s\nPin-Priority: 100\n' "$before" > /etc/apt/preferences.d/before \
  && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/playground.conf \
  && apt-get update -qq \
- && apt-get install -qq -y strace pcs resource-agents resource-agents-paf patroni python3-etcd $more \
+ && apt-get install -qq -y strace pcs resource-agents resource-agents-paf patroni python3-consul python3-etcd $more \
  && systemctl disable -q pcsd pcsd-ruby patroni corosync pacemaker etcd postgresql pgbouncer ssh \
  && rm -f /etc/corosync/corosync.conf /etc/pgbouncer/pgbouncer.ini /etc/pgbouncer/userlist.txt \
  && apt-get clean \

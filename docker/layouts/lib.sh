@@ -172,6 +172,8 @@ is_writable() { in_node app01 psql -XAtc 'SELECT 1 / (NOT pg_is_in_recovery())::
 
 manager_state() { in_node pg01 "${api[@]}" "${scheme:-http}://$(address pg01):8008/config" | in_node pg01 jq -S 'del(.. | nulls) | del(.postgresql | select(. == {}))'; }
 
+stored_by_pgcm() { in_node pg01 sh -c '. /root/etcd.env; etcdctl get --prefix --keys-only /pgcm'; }
+
 install_package() {
   local node
   collect_pgcm

@@ -85,6 +85,7 @@ explain_timeout() {
     for node in "${pg_nodes[@]}"; do
       if in_node "$node" timeout 10 "${view[@]}" 2> /dev/null; then break; fi
     done
+    [ "$kind" != kubernetes ] || in_node kubernetes kubectl get pods || true
     [ ! -s "$work_dir/health" ] || cat "$work_dir/health"
     printf "\nThe logs: %s; to start over: %s\n" "${invocation}logs" "${invocation}down && ${invocation}up"
   } >&2

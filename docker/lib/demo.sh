@@ -6,7 +6,7 @@ load_s=20
 failover_after_s=6
 demo_url=postgresql://app:app@127.0.0.1:6432/app
 
-demo_sql() { in_node app01 psql -XAtq "$demo_url" "$@"; }
+demo_sql() { in_node "$load_node" psql -XAtq "$demo_url" "$@"; }
 
 # start_demo COLUMNS OPTION…: starts the clients on a new table, which has these columns too.
 start_demo() {
@@ -27,27 +27,41 @@ print_seconds() {
     }'
 }
 
-print_total() {
-  commit_log | awk '$2 > worst { worst = $2 } END { printf "\n  %d commits, longest wait %.0f ms\n", NR, worst / 1000 }'
+print_total() { printf '\n  %d commits, %s\n' "$(commit_log | wc -l)" "$(longest_wait)"; }
+
+move_by_failover() {
+  say "pgcm failover"
+  if [ -t 1 ]; then
+    docker exec --tty "$(container app01)" pgcm failover
+  else
+    in_node app01 pgcm failover 2>&1 | without_log
+  fi
+}
+
+move_by_deletion() {
+  say "kubectl delete pod of the primary"
+  kubectl delete pod --selector cluster-name=demo-postgres,role=primary
 }
 
 demo() {
-  local began ended move=0 stops_at
-  [ -n "$(finished_cluster)" ] || up
-  read -r debian kind <<< "$(finished_cluster)"
-  is_healthy || fail "the cluster is not healthy: $(head -n 1 "$work_dir/health"); try: ${invocation}up"
+  local began ended move=0 stops_at check='' mover=move_by_failover through=app01:6432
+  if is_in_kubernetes; then
+    [ -z "$wants_upgrade" ] || fail "pgcm makes no major upgrade in Kubernetes"
+    has_kubernetes || up
+    load_node=kubernetes check=demo_problems mover=move_by_deletion through="the Service demo-writers"
+    demo_url=$(release_url demo writers)
+  else
+    [[ -n $(finished_cluster) && $(existing_store) = "${wanted_store:-$(existing_store)}" ]] || up
+    read -r debian kind <<< "$(finished_cluster)"
+  fi
+  is_healthy "$check" || fail "the cluster is not healthy: $(head -n 1 "$work_dir/health"); try: ${invocation}up"
   if [ -n "$wants_upgrade" ]; then demo_upgrade; return; fi
-  say "$clients clients commit single rows through app01:6432 for $load_s s"
+  say "$clients clients commit single rows through $through for $load_s s"
   start_demo ''
   stops_at=$((SECONDS + load_s))
   sleep "$failover_after_s"
-  say "pgcm failover"
   began=$(date +%s)
-  if [ -t 1 ]; then
-    docker exec --tty "$(container app01)" pgcm failover || move=$?
-  else
-    in_node app01 pgcm failover 2>&1 | without_log || move=$?
-  fi
+  "$mover" || move=$?
   ended=$(date +%s)
   sleep $((stops_at > SECONDS ? stops_at - SECONDS : 0))
   end_load demo > /dev/null

@@ -77,9 +77,9 @@ print_tour() {
   else
     try "docker exec $(container pg01) crm_mon -Afr -1" "the cluster as Pacemaker sees it"
   fi
-  try "docker exec $(container pg01) etcdctl get --prefix /postgres/master" "the address that pgcm published"
+  try "docker exec $(container pg01) pgcm store get /master" "the address that pgcm published"
   [ "$cluster" != pgcm ] || try "psql postgresql://app:app@127.0.0.1:6432/app" "your own queries, from this machine"
-  [ "$cluster" != pgcm ] || try "etcdctl --endpoints 127.0.0.1:23791 member list" "pg01's etcd; its PgBouncer has port 6433"
+  [ "$cluster $store" != "pgcm etcd" ] || try "etcdctl --endpoints 127.0.0.1:23791 member list" "pg01's etcd; its PgBouncer has port 6433"
   try "docker kill $(container pg01)" "a crash; bring it back with docker start $(container pg01)"
   try "${invocation}demo" "a failover under load, as its clients see it"
   try "${invocation}logs" "the logs of every part"

@@ -11,6 +11,11 @@ need_docker() {
   esac
 }
 
+need_compose() { docker compose version > /dev/null 2>&1 || have docker-compose || need_packages docker-compose; }
+
+# Compose is a part of Docker, or a program of its own.
+docker_compose() { if docker compose version > /dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi; }
+
 # need_packages PACKAGE...: installs them with apt.
 need_packages() {
   have apt-get || fail "please install: $*"

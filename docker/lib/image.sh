@@ -41,21 +41,35 @@ debootstrap_image() {
 
 # Sets $image and builds it if needed. Takes a second or two if nothing has changed.
 need_image() {
-  local base target=playground context=$work_dir/image
+  local target=playground context=$work_dir/image
   image=pgcm-node:$debian
   [ "$debian $kind" != "sid plain" ] || fail "--plain follows a manual for releases of Debian, so it cannot be used with sid"
   [ "$debian" != sid ] || target=newest
   if [ "$kind" = plain ]; then target=plain image=pgcm-plain:$debian; fi
-  base=$(base_image) || exit 1
-  if has_image "$image"; then
-    say "checking the image $image"
-  else
-    say "building the image $image on Debian $debian (a few minutes, once)"
-  fi
   cp -r "$root/docker/image" "$context"
   manual_packages > "$context/packages"
-  if ! with_progress "$work_dir/build.log" docker build --build-arg "BASE=$base" --target "$target" --tag "$image" "$context"; then
-    tail -n 20 "$work_dir/build.log" >&2
-    fail "the image $image does not build; the end of the log is above"
+  build_image "$image" "$context" --target "$target"
+}
+
+# build_image NAME DIRECTORY OPTION…
+build_image() {
+  local base
+  base=$(base_image) || exit 1
+  if has_image "$1"; then
+    say "checking the image $1"
+  else
+    say "building the image $1 on Debian $debian (a few minutes, once)"
   fi
+  if ! with_progress "$work_dir/build.log" docker build --build-arg "BASE=$base" --tag "$1" "${@:3}" "$2"; then
+    tail -n 20 "$work_dir/build.log" >&2
+    fail "the image $1 does not build; the end of the log is above"
+  fi
+}
+
+# Builds the two images of deploy/container with $binary.
+need_container_images() {
+  cp -r "$root/deploy/container" "$work_dir/"
+  cp "$binary" "$work_dir/container/pgcm"
+  build_image pgcm-pgbouncer "$work_dir/container"
+  build_image pgcm-postgres "$work_dir/container/postgres"
 }

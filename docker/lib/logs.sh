@@ -9,7 +9,7 @@ node_logs() {
     return
   fi
   in_node "$node" sh -c "
-    for unit in pgcm-supervise pgcm-proxy pacemaker corosync patroni etcd pgbouncer; do
+    for unit in pgcm-supervise pgcm-proxy pacemaker corosync patroni etcd consul pgbouncer; do
       systemctl cat \$unit > /dev/null 2>&1 && [ -e /etc/systemd/system/multi-user.target.wants/\$unit.service ] || continue
       printf '\n---- %s\n' \$unit
       journalctl --quiet --no-pager --output=short-iso --lines=$lines --unit=\$unit

@@ -26,17 +26,24 @@ switch_patroni_mode() {
   patroni_api PATCH /config "{\"synchronous_mode\": $mode}" > /dev/null
 }
 
-# The three nodes with Postgres: etcd and Patroni.
+# The three nodes with Postgres: the store and Patroni.
 write_patroni_files() {
   local node=$1 tree=$2 password
   password=$(cut -d: -f5 "$work_dir/secrets/replication.pgpass")
   mkdir -p "$tree"/etc/{default,patroni}
-  fill etcd "$node" > "$tree/etc/default/etcd"
   fill patroni.yml "$node" | sed -e "s|@REPLICATION_PASSWORD@|$password|" \
     -e "s|@SYNCHRONOUS_MODE@|$(synchronous_mode "$wanted_mode")|" > "$tree/etc/patroni/config.yml"
   [ -z "${PGCM_HARDENED:-}" ] || harden_patroni "$tree"
   chmod 0640 "$tree/etc/patroni/config.yml"
-  enable "$tree" etcd pgcm-quickack
+  enable "$tree" pgcm-quickack
+  if [ "${store:-}" = consul ]; then
+    write_consul_files "$node" "$tree"
+    sed -i '/^etcd3:/,/^$/c consul: {host: 127.0.0.1}\n' "$tree/etc/patroni/config.yml"
+    cp "$root/deploy/packages/config.toml" "$tree/etc/pgsql-cluster-manager/"
+  else
+    fill etcd "$node" > "$tree/etc/default/etcd"
+    enable "$tree" etcd
+  fi
 }
 
 # What Patroni's manual asks for to survive faults: a watchdog and failsafe_mode. The ttl is the shortest that it allows.
@@ -58,7 +65,12 @@ start_patroni() { in_node "$1" systemctl enable --quiet --now patroni; }
 bootstrap_patroni() {
   local node
   for node in "${nodes[@]}"; do wait_until 60 "systemd on $node" booted "$node"; done
-  for node in "${pg_nodes[@]}"; do wait_until 60 "etcd on $node" etcd_is_healthy "$node"; done
+  if [ "${store:-}" = consul ]; then
+    for node in "${pg_nodes[@]}"; do start_consul "$node"; done
+    wait_until 60 "a leader of Consul" in_node pg01 consul kv get -keys
+  else
+    for node in "${pg_nodes[@]}"; do wait_until 60 "etcd on $node" etcd_is_healthy "$node"; done
+  fi
   say "the four machines run; Patroni creates Postgres on pg01"
   # The first Patroni becomes the leader, and the others clone it.
   start_patroni pg01 || fail "Patroni does not start on pg01; see above"

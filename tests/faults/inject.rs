@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     docker::{
-        cluster::{Cluster, Ended, MACHINES, NODES},
+        cluster::{Cluster, Ended, MACHINES, NODES, has_consul},
         state::retry,
     },
     plan::Fault,
@@ -85,7 +85,7 @@ pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<
         Fault::StopCorosync => "kill -CONT $(pgrep -x corosync) 2> /dev/null || true",
         // The watchdog may have ended the process.
         Fault::StopPatroni | Fault::StopEtcd | Fault::StopPgcm => {
-            "systemctl kill --kill-whom=main --signal=CONT patroni etcd pgcm-supervise pgcm-proxy || true"
+            "systemctl kill --kill-whom=main --signal=CONT patroni etcd consul pgcm-supervise pgcm-proxy || true"
         }
         Fault::Partition
         | Fault::DropIncoming
@@ -134,7 +134,13 @@ async fn shell(cluster: &Cluster, node: &str, script: &str) -> Ended {
 fn signal(fault: Fault, name: &str) -> String {
     let units = match fault {
         Fault::KillPatroni | Fault::StopPatroni => "patroni",
-        Fault::KillEtcd | Fault::StopEtcd => "etcd",
+        Fault::KillEtcd | Fault::StopEtcd => {
+            if has_consul() {
+                "consul"
+            } else {
+                "etcd"
+            }
+        }
         _ => "pgcm-supervise pgcm-proxy",
     };
     format!("systemctl kill --kill-whom=main --signal={name} {units}")
@@ -163,8 +169,9 @@ async fn rules(cluster: &Cluster, fault: Fault, node: &str) -> String {
     match fault {
         Fault::CutCorosync => both(&mut drop, "-p udp --dport 5405"),
         Fault::CutEtcd => {
+            let ports = if has_consul() { "8300:8500" } else { "2379:2380" };
             for way in ["--dport", "--sport"] {
-                both(&mut drop, &format!("-p tcp {way} 2379:2380"));
+                both(&mut drop, &format!("-p tcp {way} {ports}"));
             }
         }
         // Drops everything that goes to another machine. Tests from outside still reach this one.

@@ -102,11 +102,11 @@ def rest(seed: int) -> list[Part]:
         ),
         *(
             Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
-            for layout in ("vip-manager", "callback", "archived")
+            for layout in ("vip-manager", "callback", "archived", "consul")
         ),
         *(
             Part(f"twins-{layout}", f"make twins LAYOUT={layout} SEED={seed}", 120)
-            for layout in ("pigsty", "vip-manager", "debian", "floating")
+            for layout in ("pigsty", "vip-manager", "debian", "floating", "consul")
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
@@ -132,6 +132,7 @@ def rest(seed: int) -> list[Part]:
         Part("faults-plain", f"make faults SEED={seed} CLUSTER=plain ROUNDS=30", 180),
         Part("faults-patroni-sync", f"{patroni_faults} MODE=sync", 180),
         Part("faults-patroni-quorum", f"{patroni_faults} MODE=quorum", 180),
+        Part("faults-consul", f"make faults SEED={seed} CLUSTER=consul ROUNDS=15"),
         # Each of these takes a guard out of the program. They pass if the tests notice.
         Part("without-security", "make security BROKEN=guards"),
         Part("without-upgrade-guards", "make images && docker/upgrade-guards"),
@@ -150,6 +151,9 @@ def rest(seed: int) -> list[Part]:
         Part("playbook-debian-13", "make playbook"),
         Part("playbook-debian-12", "make playbook DEBIAN=bookworm"),
         Part("container", "make container"),
+        Part("compose", "make compose"),
+        Part("kubernetes", "make kubernetes"),
+        Part("kubernetes-async", "make kubernetes MODE=async WHAT='delete evict rollout failover'"),
         Part("monitoring", "make monitoring"),
     ]
 

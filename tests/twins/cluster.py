@@ -58,9 +58,9 @@ class Cluster:
         self.failed, self.notes = [], []
 
     @property
-    def has_etcd(self) -> bool:
+    def has_store(self) -> bool:
         """Under Pacemaker only pgcm has one."""
-        return self.has_pgcm or "etcd" in self.layout.units
+        return self.has_pgcm or self.layout.store.unit in self.layout.units
 
     def place(self, text: str) -> str:
         roles = {"primary": self.primary, "standby": self.standby, "third": self.third}
@@ -88,7 +88,7 @@ class Cluster:
             docker("start", container(machine))
         if machine in NODES:
             units = " ".join((*self.layout.units, self.layout.manager.unit))
-            units += " etcd" * self.has_etcd
+            units += f" {self.layout.store.unit}" * self.has_store
             ask(machine, f"systemctl start --no-block {units}")
 
     def make_whole(self) -> str:

@@ -9,6 +9,18 @@ from twins.managers import Manager, Pacemaker, Patroni
 
 
 @dataclass(frozen=True)
+class Store:
+    unit: str
+    port: int
+    #: The script for pg01 that deletes all keys.
+    wipe: str
+
+
+ETCD = Store("etcd", 2379, '. /root/etcd.env; [ "$(etcdctl del --prefix /)" -gt 0 ]')
+CONSUL = Store("consul", 8501, '. /root/consul.env; consul kv delete -recurse ""')
+
+
+@dataclass(frozen=True)
 class Layout:
     manager: Manager
     #: Where clients connect, by the name of the route. `{primary}`, `{standby}` and `{third}` are
@@ -27,6 +39,8 @@ class Layout:
     units: tuple[str, ...] = field(default=("etcd",))
     #: How a problem begins that `pgcm status` reports also when the cluster is whole.
     usual_problem: str = ""
+    #: The events that are named after etcd strike this.
+    store: Store = ETCD
 
     @property
     def has_node_poolers(self) -> bool:
@@ -75,6 +89,17 @@ LAYOUTS = {
         databases={"app01": INI},
         front=("app01", "systemctl restart haproxy"),
         balancers=("app01",),
+    ),
+    "consul": Layout(
+        Patroni("patroni", "/etc/patroni/config.yml"),
+        writers={"PgBouncer": OWN},
+        readers={"HAProxy": "127.0.0.1:5001"},
+        pooler="app01",
+        databases={"app01": INI},
+        front=("app01", "systemctl restart haproxy"),
+        balancers=("app01",),
+        units=("consul",),
+        store=CONSUL,
     ),
     "floating": STOCK,
 }

@@ -240,6 +240,11 @@ fn command_limit() -> Duration {
     2 * hang_limit()
 }
 
+/// Whether Consul takes the place of etcd (`CLUSTER=consul`).
+pub(crate) fn has_consul() -> bool {
+    std::env::var("PGCM_STORE").is_ok_and(|store| store == "consul")
+}
+
 /// Whether Patroni manages the cluster (`CLUSTER=patroni`).
 pub(crate) fn has_patroni() -> bool {
     std::env::var("PGCM_MANAGER").is_ok_and(|manager| manager == "patroni")

@@ -18,7 +18,10 @@ impl Cluster {
         eventually("etcd tells who is the primary", || async {
             let mut answers = Vec::new();
             for node in NODES {
-                let command = ["etcdctl", "get", "--print-value-only", "/postgres/master"];
+                let command = match super::cluster::has_consul() {
+                    true => ["pgcm", "store", "get", "/master"],
+                    false => ["etcdctl", "get", "--print-value-only", "/postgres/master"],
+                };
                 let answer = self.exec(node, &command).await;
                 if answer.status == 0 && !answer.stdout.trim().is_empty() {
                     return Ok(answer.stdout.trim().to_owned());

@@ -106,17 +106,17 @@ def front_restarted(c: Cluster) -> Steps:
 
 @event()
 def etcd_frozen(c: Cluster) -> Steps:
-    nodes = NODES if c.has_etcd else ()
-    each(nodes, lambda node: run(node, signal("etcd", "STOP")))
+    nodes = NODES if c.has_store else ()
+    each(nodes, lambda node: run(node, signal(c.layout.store.unit, "STOP")))
     time.sleep(SHORT_S)
-    each(nodes, lambda node: run(node, signal("etcd", "CONT")))
+    each(nodes, lambda node: run(node, signal(c.layout.store.unit, "CONT")))
     yield
 
 
 @event()
 def etcd_killed(c: Cluster) -> Steps:
-    if c.has_etcd:
-        run(c.primary, signal("etcd", "KILL"))
+    if c.has_store:
+        run(c.primary, signal(c.layout.store.unit, "KILL"))
     time.sleep(4)
     yield
 

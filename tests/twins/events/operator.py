@@ -65,7 +65,7 @@ def standby_restored(c: Cluster) -> Steps:
 @event()
 def etcd_emptied(c: Cluster) -> Steps:
     """As after a restore of a backup that is older than the cluster."""
-    if c.has_etcd:
-        run("pg01", '. /root/etcd.env; [ "$(etcdctl del --prefix /)" -gt 0 ]')
+    if c.has_store:
+        run("pg01", c.layout.store.wipe)
     time.sleep(SHORT_S)
     yield

@@ -56,13 +56,14 @@ def pgcm_crashes(c: Cluster) -> Steps:
 
 @event(is_of_pgcm=True)
 def pgcm_without_store(c: Cluster) -> Steps:
-    """Patroni keeps its own way to etcd."""
+    """Patroni keeps its own way to the store."""
     file = "/etc/pgsql-cluster-manager/config.toml"
-    cut = f"sed -i 's/:2379/:2378/g' {file}; grep -q :2378 {file}"
+    port = c.layout.store.port
+    cut = f"sed -i 's/:{port}/:2378/g' {file}; grep -q :2378 {file}"
     on_daemons(c, lambda units: f"{cut}; systemctl restart {units}")
     time.sleep(2)
     yield
-    on_daemons(c, lambda units: f"sed -i 's/:2378/:2379/g' {file}; systemctl restart {units}")
+    on_daemons(c, lambda units: f"sed -i 's/:2378/:{port}/g' {file}; systemctl restart {units}")
 
 
 @event(is_of_pgcm=True)
