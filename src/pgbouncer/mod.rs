@@ -220,11 +220,12 @@ impl Session {
         }
     }
 
-    /// Makes [`Self::databases`] list [`UNNAMED`](shown::UNNAMED) if PgBouncer has an entry `*`. Only for a PgBouncer
-    /// without clients.
-    pub async fn add_unnamed(&self) -> Result<(), ConsoleError> {
+    /// Makes [`Self::databases`] list [`UNNAMED`](shown::UNNAMED) for a moment. Returns whether PgBouncer has an entry
+    /// `*` for that. Only for a PgBouncer without clients.
+    pub async fn add_unnamed(&self) -> Result<bool, ConsoleError> {
         match self.run("DISABLE pgcm_unnamed_database").await {
-            Ok(_) | Err(ConsoleError::Refused { .. }) => Ok(()),
+            Ok(_) => Ok(true),
+            Err(ConsoleError::Refused { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use crate::pgbouncer::{
     Console, ConsoleError,
     files::{Files, Refusal, Unreadable},
-    shown::ShownDatabase,
+    shown::{ShownDatabase, UNNAMED},
 };
 
 /// The time that PgBouncer needs grows with the square of the number of its databases. So it gets them in parts.
@@ -55,7 +55,7 @@ pub enum SandboxError {
     Console(#[source] ConsoleError),
 }
 
-/// Returns the databases of a PgBouncer that reads `files`. The one that is called [`UNNAMED`](super::UNNAMED) is where
+/// Returns the databases of a PgBouncer that reads `files`. The one that is called [`UNNAMED`] is where
 /// an entry `*` leads.
 ///
 /// # Errors
@@ -150,6 +150,11 @@ async fn shown(socket: PathBuf) -> Result<Vec<ShownDatabase>, ConsoleError> {
     };
     // Otherwise it may open connections to Postgres, for databases with a minimum number of them.
     session.pause(LIMIT).await?;
-    session.add_unnamed().await?;
-    session.databases().await
+    // Three times a second, PgBouncer hides the unused databases of its entry `*`. Its own limit ends this loop.
+    loop {
+        let (has_wildcard, all) = (session.add_unnamed().await?, session.databases().await?);
+        if !has_wildcard || all.iter().any(|it| it.name == UNNAMED) {
+            return Ok(all);
+        }
+    }
 }
