@@ -57,6 +57,11 @@ impl Operation {
     pub const UPGRADE_VERIFY: Self =
         Self { name: "upgrade-verify", history: Kind::Pause, effects: &[], ..Self::UPGRADE_SWITCH };
 
+    /// Whether the primary stops whatever pgcm does. Then it is better to hold some clients than to give up or begin again.
+    pub fn is_inevitable(&self) -> bool {
+        *self == Self::MANAGER_STOP
+    }
+
     pub fn has(&self, effect: Effect) -> bool {
         self.effects.contains(&effect)
     }

@@ -82,7 +82,8 @@ impl StopInterceptor for ClientEvacuator {
 
     async fn intercept(&self, stop: Task, limit: Duration) {
         let (begun, at_work) = (Instant::now(), self.at_work.read().await);
-        let budget = EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(CHECKPOINT + LAST_TRY));
+        let budget =
+            EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(ANSWERS + CHECKPOINT + LAST_TRY));
         let earlier_ends = begun + EARLIER_MOVE.min(budget);
         let (before, mut holder) =
             tokio::join!(self.mover.before(), hand_over::holder(&self.context.store));
@@ -157,6 +158,7 @@ impl ClientEvacuator {
             holder: format!("{} (begun by the cluster manager)", self.node),
             lender,
             health_check_timeout: usual.health_check_timeout.min(ANSWERS),
+            resume_timeout: usual.resume_timeout.min(ANSWERS),
             lock_timeout: Duration::ZERO,
             prepare_timeout: CHECKPOINT,
             drain_timeout: usual.drain_timeout.min(drain),

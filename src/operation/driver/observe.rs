@@ -85,6 +85,21 @@ impl Run {
         Ok(Observed { findings: Vec::new(), ..self.look(Question::Nothing).await? })
     }
 
+    /// The agents that answer, of those that this attempt has not asked before.
+    pub(super) async fn new_agents(&self) -> Result<Vec<Arc<Agent>>, StepError> {
+        let found =
+            discover(&self.store, self.operation, &self.options.endpoints, &self.peers()).await?;
+        let (mut new, manager) = (found.candidates, self.checked()?.manager);
+        new.retain(|it| !self.observed.lock().asked.iter().any(|name| name == it.peer.name()));
+        let limit = self.options.health_check_timeout / 2;
+        let asked =
+            futures_util::future::join_all(new.into_iter().map(|it| ask(it, None, limit))).await;
+        self.observed.lock().asked.extend(asked.iter().map(|it| it.name.clone()));
+        let agents =
+            asked.into_iter().filter_map(|it| judge_agent(it, &[], manager, &mut Vec::new()));
+        Ok(agents.map(Arc::new).collect())
+    }
+
     /// Asks every agent once, and keeps the findings that concern this operation.
     pub async fn observe_once(&self, proxy_target: Option<&str>) -> Result<Observed, StepError> {
         let mut observed = self.look(Question::Findings(proxy_target)).await?;

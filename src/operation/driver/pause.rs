@@ -100,15 +100,8 @@ impl Run {
         let mut prepared_at = Instant::now();
         loop {
             let next = drain.next().await?;
-            // It would join the pause only later, when its transactions fail.
-            if matches!(next, NextAction::PauseTry(_))
-                && self.checked()?.at.elapsed() > MOMENT
-                && self.has_new_agent().await?
-            {
-                return Err(StepError::new(
-                    StepErrorKind::Outdated,
-                    "an agent has started since the checks",
-                ));
+            if matches!(next, NextAction::PauseTry(_)) {
+                self.mind_new_agents(held).await?;
             }
             match next {
                 NextAction::PauseTry(this) if self.try_once(table, held, drain, &this).await? => {
@@ -141,6 +134,20 @@ impl Run {
                 prepared_at = Instant::now();
             }
         }
+    }
+
+    /// An agent that has started since the checks would join the pause only later, when its transactions fail. So the
+    /// attempt begins again, or takes it in unchecked if there is no time for that.
+    async fn mind_new_agents(&self, held: &HeldClients) -> Result<(), StepError> {
+        if self.operation.is_inevitable() {
+            held.add(&self.new_agents().await?);
+        } else if self.checked()?.at.elapsed() > MOMENT && self.has_new_agent().await? {
+            return Err(StepError::new(
+                StepErrorKind::Outdated,
+                "an agent has started since the checks",
+            ));
+        }
+        Ok(())
     }
 
     /// Makes one try to pause. Returns whether all clients are held.

@@ -84,7 +84,7 @@ pub fn lock<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
         }
         // The previous holder may have changed everything that the checks saw. An agent that was restarted during the
         // checks is not among theirs.
-        if has_waited || run.has_new_agent().await? {
+        if has_waited || (!run.operation.is_inevitable() && run.has_new_agent().await?) {
             table.check(run).await?;
         }
         run.begin().await

@@ -1,5 +1,6 @@
 //! Clients that wait at every PgBouncer: a value that any operation can use.
 
+mod growing;
 mod release;
 mod served;
 
@@ -17,7 +18,7 @@ use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    model::{Check, Operation, Stage},
+    model::{Check, Stage},
     operation::{
         driver::pipeline::{StepError, StepErrorKind},
         driver::run::{CALL_GRACE, Run},
@@ -60,7 +61,7 @@ pub struct PauseTry {
 pub struct HeldClients {
     /// How long after the beginning of a try its pauses expire.
     pause_expiry: Duration,
-    agents: Vec<PausedAgent>,
+    agents: growing::Growing<PausedAgent>,
     tries: Mutex<Tries>,
     /// The system identifier of the cluster that PgBouncers must follow. Empty: any.
     cluster: Mutex<String>,
@@ -128,19 +129,22 @@ impl PausedAgent {
 impl HeldClients {
     /// Prepares a pause at those `agents` that have a PgBouncer to pause. Nothing is paused yet.
     pub fn new(agents: &[Arc<Agent>], pause_expiry: Duration) -> Self {
-        let agents = pausers(agents).into_iter().map(|(tier, agent)| PausedAgent {
-            agent,
-            tier,
-            asked: Mutex::default(),
-        });
         let tries =
             Tries { began: Instant::now(), deadline_unix_ms: 0, round: 1, given_up: Vec::new() };
-        Self {
+        let held = Self {
             pause_expiry,
-            agents: agents.collect(),
+            agents: growing::Growing::new(),
             tries: Mutex::new(tries),
             cluster: Mutex::default(),
-        }
+        };
+        held.add(agents);
+        held
+    }
+
+    /// Lets more `agents` take part, from the next try on.
+    pub fn add(&self, agents: &[Arc<Agent>]) {
+        let new = |(tier, agent)| PausedAgent { agent, tier, asked: Mutex::default() };
+        self.agents.extend(pausers(agents).into_iter().map(new).collect());
     }
 
     /// Makes PgBouncers follow only the cluster with this `system_identifier`: one machine may have two clusters.
@@ -157,8 +161,8 @@ impl HeldClients {
         self.agents.iter().filter(|paused| !paused.asked().is_left_out)
     }
 
-    /// The result of a `call` to `peer`. If the primary stops in any case, an agent that is gone or cannot pause is left out
-    /// instead: its failure would cost the clients of all others their pause. Its own pause expires.
+    /// The result of a `call` to `peer`. If the primary stops in any case, an agent that is gone, is silent or cannot
+    /// pause is left out instead: its failure would cost all other clients their pause. Its own pause expires.
     pub async fn or_leave_out<T: Default>(
         &self,
         run: &Run,
@@ -167,13 +171,18 @@ impl HeldClients {
     ) -> Result<T, PeerError> {
         match call.await {
             Err(
-                error @ (PeerError::Unreachable { .. } | PeerError::Refused { what: PAUSE, .. }),
-            ) if run.operation == Operation::MANAGER_STOP => {
+                error @ (PeerError::Unreachable { .. }
+                | PeerError::TimedOut { .. }
+                | PeerError::Refused { what: PAUSE, .. }),
+            ) if run.operation.is_inevitable() => {
                 let gone = self.agents.iter().filter(|it| it.agent.peer.name() == peer.name());
                 gone.for_each(|it| it.asked.lock().is_left_out = true);
-                run.add([
-                    Check::AgentHealth.warn(format!("{error}; its clients were not held"), "")
-                ]);
+                run.add([Check::AgentHealth.warn(
+                    format!(
+                        "{error}; its clients may have got errors, or wait until the pause expires"
+                    ),
+                    "",
+                )]);
                 Ok(T::default())
             }
             answer => answer,
@@ -318,8 +327,13 @@ impl HeldClients {
         for paused in self.taking_part().filter(|paused| tiers.contains(&paused.tier)) {
             paused.asked.lock().paused_at.get_or_insert(now);
             let peer = &paused.agent.peer;
-            let pause = self.pause_agent(run, peer, this, now..until);
-            calls.push((peer.name().to_owned(), self.or_leave_out(run, peer, pause)));
+            calls.push((peer.name().to_owned(), async move {
+                match self.pause_agent(run, peer, this, now..until).await {
+                    // Such a try is so short that this says nothing about the agent.
+                    Err(slow @ PeerError::TimedOut { .. }) if this.is_repeatable => Err(slow),
+                    answer => self.or_leave_out(run, peer, std::future::ready(answer)).await,
+                }
+            }));
         }
         // Each moment counts against the budget, and the next try can report other errors.
         let others_wait = if this.is_repeatable { Duration::ZERO } else { OTHER_ERRORS_WAIT };

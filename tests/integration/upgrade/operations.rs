@@ -25,8 +25,9 @@ use super::world::{World, connect};
 use crate::{
     events::{Machine, is_watched, told},
     support::{
+        etcd::{delete, put},
         failover::{context, is_locked, options, seeing, start},
-        fake_cluster::Judged,
+        fake_cluster::{Fault, Judged},
     },
 };
 
@@ -257,7 +258,7 @@ async fn an_agent_that_ends_before_the_pause_stops_a_failover_but_not_the_hold_f
     let (_server, store, cluster) = start().await;
     let primary = Restarts(store.view().await.unwrap().unwrap().primary);
     let context = context(&store, options("ops"));
-    cluster.fault("app01/proxy pause", crate::support::fake_cluster::Fault::Gone);
+    cluster.fault("app01/proxy pause", Fault::Gone);
     let held = Box::pin(driver::run(&context, || ManagerStop::new("pg01", &primary))).await.0;
     assert_eq!(held.exit, Exit::Done, "{held}");
     assert!(held.findings.iter().any(|it| it.finding.message.contains("app01/proxy")), "{held}");
@@ -265,4 +266,31 @@ async fn an_agent_that_ends_before_the_pause_stops_a_failover_but_not_the_hold_f
     assert_eq!(cluster.paused(), [""; 0]);
     let moved = Box::pin(driver::run(&context, Failover::default)).await.0;
     assert_eq!(moved.exit, Exit::PutBack, "{moved}");
+
+    // The address of a deleted pod does not even refuse.
+    cluster.fault("app01/proxy pause", Fault::Hang);
+    let context = context
+        .with(OperationOptions { pause_timeout: crate::support::margin(), ..options("ops") });
+    let held = Box::pin(driver::run(&context, || ManagerStop::new("pg01", &primary))).await.0;
+    assert_eq!(held.exit, Exit::Done, "{held}");
+}
+
+/// As when `helm upgrade` replaces poolers and the primary together.
+#[tokio::test]
+async fn the_hold_for_the_manager_takes_in_a_new_agent_and_does_not_begin_again() {
+    let (_server, store, cluster) = start().await;
+    let primary = Restarts(store.view().await.unwrap().unwrap().primary);
+    let context = context(&store, options("ops"));
+    let late = delete(&store, "/agents/app01/proxy").await;
+    cluster.fault("prepare", Fault::Waits);
+    let starts = async {
+        cluster.is_called("pg01/supervise prepare", 1).await;
+        put(&store, &late.key, &late.value).await;
+        cluster.heal();
+    };
+    let held = Box::pin(driver::run(&context, || ManagerStop::new("pg01", &primary)));
+    let ((held, _), ()) = tokio::join!(held, starts);
+    assert!(held.exit == Exit::Done && held.earlier.is_empty(), "{held}");
+    assert!(cluster.calls().iter().any(|it| it == "app01/proxy pause"), "{held}");
+    assert_eq!(cluster.paused(), [""; 0]);
 }
