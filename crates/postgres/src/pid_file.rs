@@ -25,6 +25,10 @@ pub struct PidFile {
     pub phase: Option<Phase>,
 }
 
+/// Why a check cannot run if [`is_server`] is false.
+pub(crate) const ELSEWHERE: &str =
+    "pgcm does not see the processes of Postgres, which may be in another container";
+
 /// Whether a process of Postgres runs with this number. In another container, the number that Postgres reports stands for
 /// another process or for none.
 pub fn is_server(pid: u32) -> bool {

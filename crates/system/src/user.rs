@@ -44,9 +44,15 @@ impl Identity {
         Self::found(&uid.to_string(), User::from_uid(Uid::from_raw(uid)))
     }
 
-    /// The user that started this process.
+    /// The user that started this process. In a container it may have only a number.
     pub fn current() -> Result<Self, IdentityError> {
-        Self::with_id(getuid().as_raw())
+        let (uid, gid) = (getuid().as_raw(), nix::unistd::getgid().as_raw());
+        match Self::with_id(uid) {
+            Err(IdentityError::Unknown(name)) => {
+                Ok(Self { name, uid, gid, variables: vec![("LC_ALL".to_owned(), "C".to_owned())] })
+            }
+            found => found,
+        }
     }
 
     fn found(asked: &str, found: nix::Result<Option<User>>) -> Result<Self, IdentityError> {

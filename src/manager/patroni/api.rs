@@ -101,7 +101,9 @@ impl Api {
     /// # Errors
     /// If a file with a certificate, a key or the password cannot be used.
     pub fn new(section: &Patroni) -> Result<Self, PatroniError> {
+        // A container may have no list of public CAs.
         Self::built(section, Client::builder())
+            .or_else(|_| Self::built(section, Client::builder().tls_certs_only([])))
     }
 
     /// A client that sends no secret, for a machine that may have no settings for Patroni. If the `section` cannot be used, it

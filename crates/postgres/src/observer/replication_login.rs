@@ -94,7 +94,10 @@ impl Postgres {
         address: String,
         receiver: Option<u32>,
     ) -> Result<Option<SqlError>, &'static str> {
-        let user = Identity::current().map_err(|_| "the user of pgcm has no name")?;
+        if receiver.is_some_and(|pid| !crate::pid_file::is_server(pid)) {
+            return Err(crate::pid_file::ELSEWHERE);
+        }
+        let user = Identity::current().map_err(|_| "the user of pgcm cannot be looked up")?;
         let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
         if pairs.iter().any(|(key, _)| key == "sslpassword") {
             return Err(

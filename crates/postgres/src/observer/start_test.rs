@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use crate::{
     observer::{Postgres, PostgresError, omissions::file_errors},
-    pid_file::PidFile,
+    pid_file::{ELSEWHERE, PidFile, is_server},
 };
 
 /// From this version on, `postgres -C` can load libraries and certificates.
@@ -159,6 +159,9 @@ fn link_files(data: &Path, to: &Path) -> io::Result<()> {
 /// The program of the running server, and its process ID. After an update that is the new program, which a start would run.
 pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
     let pid = PidFile::read(data).ok_or(io::ErrorKind::NotFound)?.pid;
+    if !is_server(pid) {
+        return Err(io::Error::other(ELSEWHERE));
+    }
     let program = fs::read_link(format!("/proc/{pid}/exe"))?;
     Ok((program.to_string_lossy().trim_end_matches(" (deleted)").into(), pid))
 }
