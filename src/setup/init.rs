@@ -63,7 +63,8 @@ pub(crate) async fn plan(
     }
     let is_given = given.servers().endpoints != Servers::usual(given.store).endpoints;
     let mut servers = draft.found.servers();
-    let is_chosen = draft.names(&["store"]) || draft.names(&["etcd"]);
+    let is_chosen = draft.names(&["store"])
+        || ["endpoints", "namespace", "username"].iter().any(|key| draft.names(&["etcd", key]));
     if is_given || (is_chosen && given.store != servers.kind) {
         servers = Servers::usual(given.store);
     }
