@@ -69,7 +69,10 @@ mod tests {
             ("[node]\nname = \u{201c}pg01\u{201d}\n", "curly quotes"),
             ("[node]\nname =\u{a0}\"pg01\"\n", "a no-break space (U+00A0)"),
             ("[node]\nmanager = \"patroni\"\n", "manager belongs in the first line"),
-            ("[node]\nnamespace = \"/a\"\n", "namespace is a key of [etcd]"),
+            (
+                "[node]\nnamespace = \"/a\"\n",
+                "namespace is a key of [consul] and [etcd] and [kubernetes]",
+            ),
         ] {
             let error =
                 parse(Path::new("config.toml"), Some(text), &[]).expect_err(text).to_string();
