@@ -51,7 +51,7 @@ items:
         metadata: {labels: *labels}
         spec:
           serviceAccountName: theirs
-          securityContext: {runAsUser: 0}
+          securityContext: {fsGroup: 1000, runAsUser: 0}
           volumes: [{name: settings, configMap: {name: their-settings}}, {name: sockets, emptyDir: {}}]
           containers:
             - name: patroni
