@@ -17,7 +17,8 @@ RUN useradd --uid 1000 --user-group --home-dir /var/lib/postgresql postgres \
  && apt-get clean \
  && rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key /run/postgresql \
  && ln -s /usr/lib/postgresql/*/bin /usr/lib/postgresql/bin \
- && install -d -o postgres -g postgres /run/pgcm /secrets /var/lib/postgresql \
+ && mkdir -m 1777 /run/pgcm \
+ && install -d -o postgres -g postgres /secrets /var/lib/postgresql \
  && ln -s /run/pgcm /run/postgresql \
  && ln -s /secrets /etc/pgsql-cluster-manager/tls
 ENV LANG=C.UTF-8 PATH=/usr/lib/postgresql/bin:/usr/sbin:/usr/bin TMPDIR=/run/pgcm \
