@@ -5,7 +5,6 @@ use futures_util::{
     future::{MaybeDone, maybe_done},
 };
 use std::{
-    future::pending,
     io,
     net::{IpAddr, SocketAddr},
     path::Path,
@@ -240,7 +239,8 @@ impl Daemon {
             let joining =
                 Joining { store, pauser, follower, registration: registration.clone(), log };
             let held = joining.begin().await;
-            self.spawn_until_stop("join", joining.run(held).then(|()| pending::<()>()));
+            let at_start = joining.clone().run(held);
+            self.spawn_until_stop("join", at_start.then(|()| joining.end_abandoned_pauses()));
         }
         let ttl = config.api.registration_ttl.get();
         let (duplicate, seen) = watch::channel(None);

@@ -191,6 +191,21 @@ async fn a_pause_ends_by_its_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pgbouncer_that_starts_after_its_agent_counts_as_no_expiry() {
+    let (_postgres, mut pgbouncer) = setup().await;
+    pgbouncer.stop();
+    let pauser =
+        pauser_with(PauserOptions { resume_limit: SHORT, ..pauser_options(&[&pgbouncer]) });
+    pauser.recover(None).await;
+    assert!(pauser.status().borrow().paused, "nobody has seen that traffic flows");
+    pgbouncer.start().await;
+    eventually("traffic flows", || async { !pauser.status().borrow().paused }).await;
+    // This takes its turn after the expiry.
+    pauser.stop().await;
+    assert_eq!(pauser.status().borrow().expiries, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_expiry_never_ends_the_next_attempts_pause() {
     let (_postgres, pgbouncer) = setup().await;
     let pauser = pauser(&[&pgbouncer]);

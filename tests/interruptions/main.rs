@@ -9,6 +9,7 @@
 //! the speed of the machine.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod abandoned;
 mod aftermath;
 mod cell;
 mod coordinator;

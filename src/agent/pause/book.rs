@@ -145,7 +145,11 @@ impl PauseBook {
 
     /// The attempt that owns the recorded pause.
     pub fn owner(&self) -> Option<&str> {
-        Some(self.hold.as_ref()?.claim.as_ref()?.attempt.as_str())
+        Some(self.claim()?.attempt.as_str())
+    }
+
+    pub(super) fn claim(&self) -> Option<&Claim> {
+        self.hold.as_ref()?.claim.as_ref()
     }
 }
 

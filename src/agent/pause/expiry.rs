@@ -1,7 +1,7 @@
 //! Ends each pause that nobody else has ended by its deadline, and tries until it succeeds.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -9,7 +9,10 @@ use pgcm_system::{error::chain, span::millis};
 use slog::{error, info, warn};
 use tokio::time::{sleep, timeout_at};
 
-use crate::agent::pause::Inner;
+use crate::{
+    agent::pause::Inner,
+    pgbouncer::{ConsoleError, all::Failure},
+};
 
 /// A timer that is later than this shows that this process stood still.
 const STOOD_STILL: Duration = Duration::from_secs(1);
@@ -65,6 +68,9 @@ impl Inner {
             false => self.resume_databases(|_, deadline| deadline <= now).await,
         };
         match &resumed {
+            Ok(_) if is_whole && self.was_absent.swap(false, Relaxed) => {}
+            Err(Failure { error: ConsoleError::NotThere { .. }, .. })
+                if self.was_absent.load(Relaxed) => {}
             Ok(_) if is_whole => {
                 self.status.send_modify(|status| status.expiries += 1);
                 warn!(self.log, "a pause was ended by its expiry"; "event" => "pause.expire",

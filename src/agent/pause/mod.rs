@@ -157,6 +157,8 @@ struct Inner {
     turn: Arc<tokio::sync::Mutex<()>>,
     /// The agent is about to stop.
     closing: AtomicBool,
+    /// PgBouncer did not run when the agent started, so the first resume ends no pause.
+    was_absent: AtomicBool,
     /// Counts resume requests. A pause that is not complete gives up when this changes.
     resumes: watch::Sender<u64>,
     status: watch::Sender<PauseStatus>,
@@ -177,6 +179,7 @@ impl Pauser {
             book_changes: Notify::new(),
             turn: Arc::default(),
             closing: AtomicBool::new(false),
+            was_absent: AtomicBool::new(false),
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),
             served: watch::Sender::default(),
@@ -198,6 +201,11 @@ impl Pauser {
     /// A RELOAD through these consoles keeps the settings that a pause has replaced.
     pub fn consoles(&self) -> &[Console] {
         &self.0.options.consoles
+    }
+
+    /// The owner of the current pause.
+    pub fn claim(&self) -> Option<Claim> {
+        self.0.book().claim().cloned()
     }
 
     /// The current state and the counters.
@@ -300,6 +308,7 @@ impl Inner {
         }
         // The expiry is armed before PAUSE is sent. From here on traffic always resumes.
         self.book().begin(claim, arrived, expiry)?;
+        self.was_absent.store(false, Ordering::Relaxed);
         self.publish();
         let login_limit = (this.round == 0).then_some(self.options.login_limit);
         let options = all::PauseOptions {

@@ -1,6 +1,9 @@
 //! Start and stop of an agent: ends pauses of an earlier process, and its own before it stops.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 use pgcm_system::{clock, error::chain, poll::Poller, span::millis};
 use slog::{error, info, warn};
@@ -11,7 +14,7 @@ use crate::{
         pause::{Pauser, book::Claim},
     },
     model::{Attempt, LOCK},
-    pgbouncer::all,
+    pgbouncer::{ConsoleError, all},
     store::{Store, lock},
 };
 
@@ -52,6 +55,7 @@ impl Pauser {
             warn!(inner.log, "cannot confirm that PgBouncer is not paused, trying again";
                 "event" => "pause.recover.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));
+            inner.was_absent.store(matches!(failure.error, ConsoleError::NotThere { .. }), Relaxed);
             inner.abandon();
         }
     }

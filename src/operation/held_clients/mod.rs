@@ -162,7 +162,7 @@ impl HeldClients {
     }
 
     /// The result of a `call` to `peer`. If the primary stops in any case, an agent that is gone, is silent or cannot
-    /// pause is left out instead: its failure would cost all other clients their pause. Its own pause expires.
+    /// pause is left out instead: its failure would cost all other clients their pause. It ends its own pause.
     pub async fn or_leave_out<T: Default>(
         &self,
         run: &Run,
@@ -178,9 +178,7 @@ impl HeldClients {
                 let gone = self.agents.iter().filter(|it| it.agent.peer.name() == peer.name());
                 gone.for_each(|it| it.asked.lock().is_left_out = true);
                 run.add([Check::AgentHealth.warn(
-                    format!(
-                        "{error}; its clients may have got errors, or wait until the pause expires"
-                    ),
+                    format!("{error}; its clients may have got errors, or have waited longer"),
                     "",
                 )]);
                 Ok(T::default())

@@ -1,7 +1,9 @@
-//! Lets a proxy that starts during a failover join the pause.
+//! Lets a proxy take part in a failover whose coordinator does not call it.
 //!
 //! The coordinator asks only the agents that it found at its start. The clients of a proxy that starts later
 //! would reach the old primary during the move. So each proxy watches the lock for itself.
+
+mod abandoned;
 
 use std::{
     sync::Arc,
@@ -31,6 +33,7 @@ const RECENT: u32 = 5;
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The task with which a proxy that starts during a failover pauses its clients too.
+#[derive(Clone)]
 pub struct Joining {
     pub store: Arc<Store>,
     pub pauser: Arc<Pauser>,
@@ -104,7 +107,7 @@ impl Joining {
                         None => own.is_over(&seen.master) || self.has_ended(&own.claim).await,
                     };
                     if may_go {
-                        self.follow_and_resume(&own.claim, seen.master.as_deref()).await;
+                        self.follow_and_resume(&own.claim, "", seen.master.as_deref()).await;
                     }
                     if !self.is_held(&own.claim) {
                         left = held.take().map(|own| own.claim);
@@ -143,11 +146,13 @@ impl Joining {
 
     /// Whether the failover has reported its end. By then it has resumed all agents that it knows.
     async fn has_ended(&self, claim: &Claim) -> bool {
-        let past = self.store.get_last(HISTORY, RECENT).await.unwrap_or_default();
+        self.history_of(claim).await.is_some_and(|it| it.outcome != RUNNING)
+    }
+
+    async fn history_of(&self, claim: &Claim) -> Option<Change> {
+        let past = self.store.get_last(HISTORY, RECENT).await.ok()?;
         let mut past = past.iter().filter_map(|entry| serde_json::from_str(&entry.value).ok());
-        past.any(|change: Change| {
-            change.attempt.as_ref() == Some(&claim.attempt) && change.outcome != RUNNING
-        })
+        past.find(|change: &Change| change.attempt.as_ref() == Some(&claim.attempt))
     }
 
     /// Pauses clients for `claim`, for the rest of its pause. Returns whether they are paused.
@@ -175,13 +180,13 @@ impl Joining {
         }
     }
 
-    /// Resumes clients once PgBouncer follows the primary. The pause's expiry bounds the wait.
-    async fn follow_and_resume(&self, claim: &Claim, master: Option<&str>) {
+    /// Resumes clients once PgBouncer follows the primary, in this `cluster` if one is named. The pause's expiry bounds the wait.
+    async fn follow_and_resume(&self, claim: &Claim, cluster: &str, master: Option<&str>) {
         let is_ours = || self.is_held(claim);
         let until = Instant::now() + self.pauser.ceiling();
         if let Some(address) = master.and_then(|master| master.parse().ok()) {
             while is_ours() && Instant::now() < until {
-                if self.follower.follow(address, POLL_INTERVAL).await.is_ok() {
+                if self.follower.follow_in(cluster, address, POLL_INTERVAL).await.is_ok() {
                     break;
                 }
             }

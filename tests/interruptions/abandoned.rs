@@ -1,0 +1,42 @@
+//! A proxy whose coordinator dies in the move. The pause of that coordinator outlasts the test.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use pgcm::{model::LOCK, store::Expect};
+use pgcm_testing::{ends, eventually};
+
+use crate::{
+    limits::Limits,
+    stage::{HOSTS, Stage},
+    writers::Writers,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_resumes_its_clients_at_the_new_primary_without_the_coordinator() {
+    let mut stage = Stage::start().await;
+    // Proxies of the stage would not look at a pause this early, which would hide a coordinator that forgets them.
+    let (place, file) = (stage.place("app01/proxy"), stage.path("app01-proxy"));
+    stage.kill_agent(place);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"30m\"", "\"25s\"")).unwrap();
+    stage.start_agent(place);
+    stage.becomes_whole("before the failover").await;
+    let (old, snare) = (stage.director.primary(), stage.director.hold());
+    let writers = Writers::start(&stage.ports()[..1], "abandoned");
+    let mut coordinator = stage.coordinator(Limits::PATIENT);
+    ends("the primary moves", snare.catches()).await;
+
+    coordinator.signal(Signal::SIGKILL);
+    coordinator.exits().await;
+    snare.release();
+    let has_moved = async || ![None, old].contains(&stage.director.primary());
+    eventually("another node is promoted", has_moved).await;
+    assert_eq!(stage.paused().await, HOSTS, "the coordinator still has its lock");
+    let lock = stage.etcd.get(LOCK).await.unwrap().unwrap();
+    stage.etcd.delete_if(LOCK, Expect::CreateRevision(lock.create_revision)).await.unwrap();
+
+    writers.all_commit("without the coordinator").await;
+    assert!(stage.log_of("app01/proxy").contains("pause.abandoned"));
+    let (_, _, errors) = writers.stop().await;
+    assert!(errors.is_empty(), "{errors:?}");
+}
