@@ -82,9 +82,7 @@ impl StopInterceptor for ClientEvacuator {
 
     async fn intercept(&self, stop: Task, limit: Duration) {
         let (begun, at_work) = (Instant::now(), self.at_work.read().await);
-        let budget =
-            EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(ANSWERS + CHECKPOINT + LAST_TRY));
-        let earlier_ends = begun + EARLIER_MOVE.min(budget);
+        let earlier_ends = begun + time_for_earlier_move(limit);
         let (before, mut holder) =
             tokio::join!(self.mover.before(), hand_over::holder(&self.context.store));
         if before.as_ref().is_ok_and(Before::is_primary) {
@@ -98,7 +96,7 @@ impl StopInterceptor for ClientEvacuator {
                 holder = hand_over::holder(&self.context.store).await;
             }
         }
-        let drain = DRAIN.min(budget.saturating_sub(begun.elapsed())).max(LEAST_DRAIN);
+        let drain = time_for_drain(limit, begun.elapsed());
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.context.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
@@ -185,6 +183,18 @@ impl ClientEvacuator {
     }
 }
 
+/// How much of the cluster manager's `limit` an earlier move and its standbys get. That wait guards commits, so it leaves
+/// only the time that a hold usually needs.
+fn time_for_earlier_move(limit: Duration) -> Duration {
+    EARLIER_MOVE.min(limit.saturating_sub(LAST_TRY).max(limit / 2))
+}
+
+/// How much of that `limit` the search for a moment to pause gets, when this much is `spent`.
+fn time_for_drain(limit: Duration, spent: Duration) -> Duration {
+    let both = EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(ANSWERS + CHECKPOINT + LAST_TRY));
+    both.saturating_sub(spent).clamp(LEAST_DRAIN, DRAIN)
+}
+
 /// Whether to wait for a standby that is not connected. If it `is_early`, Postgres may have started since the observation,
 /// and a failover may just have ended synchronous replication. It `is_safe` if commits wait for another standby.
 fn is_awaited(standby: &Member, is_early: bool, is_safe: bool) -> bool {
@@ -220,6 +230,15 @@ impl PendingStop for DelayedStop {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_limit_costs_the_drain_before_the_wait_for_standbys() {
+        for (limit_s, expected_ms) in [(15, [6500, 5000]), (8, [6000, 2000]), (5, [3000, 100])] {
+            let limit = Duration::from_secs(limit_s);
+            let shares = [time_for_earlier_move(limit), time_for_drain(limit, Duration::ZERO)];
+            assert_eq!(shares.map(|it| it.as_millis()), expected_ms, "{limit:?}");
+        }
+    }
 
     #[test]
     fn only_a_standby_that_could_be_promoted_without_commits_is_awaited_for_long() {
