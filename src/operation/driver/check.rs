@@ -7,13 +7,10 @@ use tokio::time::{Instant, sleep};
 use crate::{
     manager::profile::Profile,
     model::{AgentKind, Check, Finding, Primary, Quality, ReportedFinding, Severity},
-    operation::{
-        agents::discover,
-        driver::{
-            observe::Observed,
-            pipeline::{StepError, StepErrorKind},
-            run::Run,
-        },
+    operation::driver::{
+        observe::Observed,
+        pipeline::{StepError, StepErrorKind},
+        run::Run,
     },
     rpc::agent::{Agent, supervises},
 };
@@ -191,9 +188,7 @@ impl Run {
         if !self.options.endpoints.is_empty() {
             return Ok(false);
         }
-        let now = discover(&self.store, self.operation, &[], &self.peers()).await?;
-        let known = |name: &str| self.observed.lock().asked.iter().any(|asked| asked == name);
-        Ok(!now.findings.is_empty()
-            || !now.candidates.iter().all(|candidate| known(candidate.peer.name())))
+        let new = self.discover_new().await?;
+        Ok(!new.findings.is_empty() || !new.candidates.is_empty())
     }
 }

@@ -51,8 +51,10 @@ impl Run {
         // A supervise may have taken a planned promotion for an unplanned one.
         let has_moved = report.kind == Kind::Planned && report.new_primary != report.old_primary;
         let moved_to = report.new_primary.as_ref().filter(|_| has_moved);
-        history::append(&self.store, key, encode(report), moved_to, &self.log).await;
-        if let Ok(change) = serde_json::from_str(&encode(report)) {
+        let entry = encode(report);
+        let change = serde_json::from_str(&entry);
+        history::append(&self.store, key, entry, moved_to, &self.log).await;
+        if let Ok(change) = change {
             history::announce(&self.store, &change, &self.log).await;
         }
     }

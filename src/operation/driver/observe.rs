@@ -85,12 +85,18 @@ impl Run {
         Ok(Observed { findings: Vec::new(), ..self.look(Question::Nothing).await? })
     }
 
+    /// Searches for agents again, and leaves out those that this attempt has asked.
+    pub(super) async fn discover_new(&self) -> Result<Discovered, StepError> {
+        let mut found =
+            discover(&self.store, self.operation, &self.options.endpoints, &self.peers()).await?;
+        let asked = &self.observed.lock().asked;
+        found.candidates.retain(|it| !asked.iter().any(|name| name == it.peer.name()));
+        Ok(found)
+    }
+
     /// The agents that answer, of those that this attempt has not asked before.
     pub(super) async fn new_agents(&self) -> Result<Vec<Arc<Agent>>, StepError> {
-        let found =
-            discover(&self.store, self.operation, &self.options.endpoints, &self.peers()).await?;
-        let (mut new, manager) = (found.candidates, self.checked()?.manager);
-        new.retain(|it| !self.observed.lock().asked.iter().any(|name| name == it.peer.name()));
+        let (new, manager) = (self.discover_new().await?.candidates, self.checked()?.manager);
         let limit = self.options.health_check_timeout / 2;
         let asked =
             futures_util::future::join_all(new.into_iter().map(|it| ask(it, None, limit))).await;
