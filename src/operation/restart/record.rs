@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -25,6 +26,9 @@ pub struct Record {
     /// While the command runs for the machine of pgcm itself: its name, and which boot that was. A reboot ends
     /// pgcm too.
     pub own_boot: Option<(String, String)>,
+    /// When it expires. A store without leases of its own would keep it longer if all agents restart meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
 }
 
 impl Record {
@@ -35,11 +39,13 @@ impl Record {
 
     /// The record of an unfinished restart. `None` also if it cannot be read: beginning again does no harm.
     pub(super) async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
-        Ok(store.get(KEY).await?.and_then(|it| it.parsed()))
+        let stored: Option<Self> = store.get(KEY).await?.and_then(|it| it.parsed());
+        Ok(stored.filter(|it| !clock::is_over(it.until.as_deref())))
     }
 
     pub(super) async fn write(&self, store: &Store) -> Result<(), StoreError> {
-        store.keep_for(KEY, format::encode(self), LIFETIME).await
+        let dated = Self { until: Some(clock::rfc3339_after(LIFETIME)), ..self.clone() };
+        store.keep_for(KEY, format::encode(&dated), LIFETIME).await
     }
 }
 
