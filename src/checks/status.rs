@@ -69,7 +69,7 @@ pub fn problems(seen: &Seen) -> Vec<Finding> {
 
 fn unpublished(seen: &Seen) -> Finding {
     if seen.registered.iter().any(|one| one.kind == AgentKind::Supervise) {
-        let remedy = format!("see the logs of pgcm-supervise, and {}", seen.look());
+        let remedy = format!("see the logs of `pgcm supervise`, and {}", seen.look());
         return Check::NoPrimary.refuse("no primary is published", remedy);
     }
     Check::NoPrimary.refuse(
@@ -131,7 +131,7 @@ fn outdated(view: &ClusterView, seen: &Seen) -> Option<Finding> {
         "the published state is from {when}, and {primary} may not be the primary any more"
     );
     let remedy = format!(
-        "check that the clocks agree, see the log of pgcm-supervise there, and {}",
+        "check that the clocks agree, see the log of `pgcm supervise` there, and {}",
         seen.look()
     );
     Some(Check::Status.warn(words, remedy).on(primary))
@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn a_supervise_that_never_ran_has_no_log_to_look_at() {
         for (is_started, remedy) in [
-            (true, "see the logs of pgcm-supervise"),
+            (true, "see the logs of `pgcm supervise`"),
             (false, "run on every Postgres node: systemctl enable --now pgcm-supervise"),
         ] {
             let found = found(|world| {

@@ -29,7 +29,7 @@ use crate::{
 };
 
 const NEXT: &str = "the agents and the cluster. Go on in this order: the configuration and the certificates, the store, \
-                    Postgres with its cluster manager, pgcm-supervise on every Postgres node, pgcm-proxy on every \
+                    Postgres with its cluster manager, `pgcm supervise` on every Postgres node, `pgcm proxy` on every \
                     machine with a PgBouncer. Then run `pgcm doctor` again";
 const ONLY_ANSWERS: &str = "the agents and the cluster, because the certificate of this machine was created with \
                             --server-only. Run `pgcm doctor` on a Postgres node too";

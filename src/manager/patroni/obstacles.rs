@@ -12,12 +12,15 @@ use crate::{
             values::is_true,
         },
     },
-    model::{Check, Finding},
+    model::{Check, Finding, platform::StoreKind},
 };
 
 /// How to run `patronictl`. Debian's finds nothing without the file.
 pub(super) fn patronictl(arguments: &str) -> String {
-    format!("patronictl -c FILE {arguments} (FILE is Patroni's configuration)")
+    match StoreKind::for_hints() {
+        StoreKind::Kubernetes => format!("kubectl exec POD -- patronictl {arguments}"),
+        _ => format!("patronictl -c FILE {arguments} (FILE is Patroni's configuration)"),
+    }
 }
 
 /// Patroni could stop the primary for this earlier request before clients are held.

@@ -29,7 +29,7 @@ use crate::{
             shortcut::Withdrawal,
         },
     },
-    model::{Check, Finding},
+    model::{Check, Finding, platform::agent_remedy},
 };
 
 /// A store that refuses a write within this time has not carried it out. A write that may still arrive times out later.
@@ -125,7 +125,7 @@ pub(super) fn unwritable(node: &str, file: &Path) -> Option<Finding> {
     let words = format!("supervise on {node} cannot write to {}: {error}", directory.display());
     let remedy =
         "free space there, or create the directory again with: systemctl restart pgcm-supervise";
-    Some(Check::Patroni.refuse(words, remedy))
+    Some(Check::Patroni.refuse(words, agent_remedy(Some(node), remedy)))
 }
 
 /// Whether Patroni says that it could not write the request to its store.
