@@ -273,6 +273,10 @@ pub enum Command {
         #[arg(long, conflicts_with = "port")]
         own_port: bool,
 
+        /// Where this container has the directory /run/pgcm of supervise
+        #[arg(long, value_name = "DIRECTORY")]
+        run_directory: Option<PathBuf>,
+
         /// Command that Patroni ran before pgcm was installed
         #[arg(last = true)]
         other: Vec<String>,

@@ -1,8 +1,8 @@
 //! `pgcm before-stop`
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
-use pgcm_system::stop_notice::{LONGEST, ask, socket_of};
+use pgcm_system::stop_notice::{LONGEST, ask, socket_in, socket_of};
 
 use crate::{cli::complain, exit::Exit, manager::patroni::running::port_of_parent};
 
@@ -12,15 +12,16 @@ use crate::{cli::complain, exit::Exit, manager::patroni::running::port_of_parent
     clippy::disallowed_methods,
     reason = "Patroni would run this command itself, without a limit"
 )]
-pub(crate) fn run(port: u16, is_own: bool, other: &[String]) -> Exit {
+pub(crate) fn run(port: u16, is_own: bool, directory: Option<&Path>, other: &[String]) -> Exit {
     if let Some((program, args)) = other.split_first()
         && let Err(error) = Command::new(program).args(args).status()
     {
         complain(&error, Exit::Unreachable);
     }
     if let Some(port) = if is_own { port_of_parent() } else { Some(port) } {
+        let socket = directory.map_or_else(|| socket_of(port), |it| socket_in(it, port));
         // Without supervise there is nobody to ask.
-        let _ = ask(&socket_of(port), LONGEST);
+        let _ = ask(&socket, LONGEST);
     }
     Exit::Done
 }

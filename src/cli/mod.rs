@@ -94,8 +94,8 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::Completions { shell } => Ok(completions::run(shell)),
         Command::ManPages { directory } => man_pages::run(&directory),
         Command::StopHook { change } => configured(inputs, First, stop_hook::run, change),
-        Command::BeforeStop { port, own_port, other } => {
-            Ok(before_stop::run(port, own_port, &other))
+        Command::BeforeStop { port, own_port, run_directory, other } => {
+            Ok(before_stop::run(port, own_port, run_directory.as_deref(), &other))
         }
         Command::RenderTemplate => Ok(render_template::run()),
         Command::Poke => poke::run(),

@@ -31,7 +31,12 @@ pub const LONGEST: Duration = Duration::from_secs(15);
 /// The socket on which the supervise of the Postgres at `port` listens. Only its own user, which is that of Postgres, may
 /// connect.
 pub fn socket_of(port: u16) -> PathBuf {
-    format!("/run/pgcm/before-stop-{port}").into()
+    socket_in(Path::new("/run/pgcm"), port)
+}
+
+/// The same socket for a container that has supervise's `/run/pgcm` in this `directory`.
+pub fn socket_in(directory: &Path, port: u16) -> PathBuf {
+    directory.join(format!("before-stop-{port}"))
 }
 
 /// The bytes that make the caller send SIGINT to its process `pid`.

@@ -59,8 +59,7 @@ fn missing(dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Fi
     let ours = command.split(SEPARATOR).next().unwrap_or_default();
     let mut options = ours.split([' ', '=']).skip_while(|it| *it != "--port");
     let called = options.nth(1).map_or(Some(Postgres::default().port), |it| it.parse().ok());
-    let acts = ours.starts_with(COMMAND)
-        && (port.is_none() || called == port || ours.contains("--own-port"));
+    let acts = is_ours(ours) && (port.is_none() || called == port || ours.contains("--own-port"));
     let words = "Patroni does not run pgcm's hook, so `patronictl switchover` and `restart` cause client errors";
     let remedy = match own {
         Some(own) => format!(
@@ -74,10 +73,21 @@ fn missing(dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Fi
 
 /// The command with ours. An existing one is kept. `port` is that of Postgres, if all members have the same.
 pub(super) fn installed(old: Option<&str>, port: Option<u16>) -> String {
+    // Where an image has no room for pgcm, the operator has written its place and that of its socket.
+    let ours = old.filter(|it| is_ours(it)).and_then(|it| it.split(SEPARATOR).next());
+    let (mut words, mut kept) = (ours.unwrap_or(COMMAND).split_whitespace(), Vec::new());
+    while let Some(word) = words.next() {
+        if word == "--port" {
+            words.next();
+        } else if word != "--own-port" && !word.starts_with("--port=") {
+            kept.push(word);
+        }
+    }
+    let kept = kept.join(" ");
     let mut command = match port {
-        Some(port) if port == Postgres::default().port => COMMAND.to_owned(),
-        Some(port) => format!("{COMMAND} --port {port}"),
-        None => format!("{COMMAND} --own-port"),
+        Some(port) if port == Postgres::default().port => kept,
+        Some(port) => format!("{kept} --port {port}"),
+        None => format!("{kept} --own-port"),
     };
     if let Some(other) = removed(old) {
         command += &format!("{SEPARATOR}{other}");
@@ -87,13 +97,14 @@ pub(super) fn installed(old: Option<&str>, port: Option<u16>) -> String {
 
 /// Whether Patroni runs ours with this `command`.
 pub(super) fn is_ours(command: &str) -> bool {
-    command.starts_with(COMMAND)
+    let mut words = command.split_whitespace();
+    words.next().is_some_and(|it| it.ends_with("/pgcm")) && words.next() == Some("before-stop")
 }
 
 /// The command without ours.
 fn removed(old: Option<&str>) -> Option<String> {
-    let Some(rest) = old?.strip_prefix(COMMAND) else { return old.map(str::to_owned) };
-    rest.split_once(SEPARATOR).map(|(_, other)| other.to_owned())
+    let Some(ours) = old.filter(|it| is_ours(it)) else { return old.map(str::to_owned) };
+    ours.split_once(SEPARATOR).map(|(_, other)| other.to_owned())
 }
 
 #[cfg(test)]
@@ -114,6 +125,14 @@ mod tests {
             hidden.remedy.ends_with("before_stop: /usr/bin/pgcm before-stop -- /opt/own"),
             "{hidden}"
         );
+    }
+
+    #[test]
+    fn a_hook_in_another_place_stays_there() {
+        let hook = "/pgdata/pgcm/pgcm before-stop --run-directory /tmp/pgcm";
+        assert_eq!(missing(&Dynamic::default(), Some(hook), Some(5432)), None);
+        assert_eq!(installed(Some(&format!("{hook} --port=5433")), Some(5432)), hook);
+        assert_eq!(removed(Some(hook)), None);
     }
 
     #[test]
