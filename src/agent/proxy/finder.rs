@@ -13,9 +13,12 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    agent::proxy::{outage::probe, route::Detour, supervise_web::SuperviseWeb},
+    agent::{
+        gate::SharedGate,
+        proxy::{outage::probe, route::Detour, supervise_web::SuperviseWeb},
+    },
     manager::LockProbe,
-    model::{ClusterView, Primary, WrittenTimeline},
+    model::{ClusterView, LeaderLock, Primary, WrittenTimeline},
 };
 
 /// Time between two requests to the primary's supervise, and between two searches while there is no primary.
@@ -24,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The floating address is used after this long without a primary. A restart of supervise takes less.
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
+/// A planned failover has the cluster managers to itself for this long. Requests of all proxies would slow it down.
+const MANAGERS_SPARED: Duration = Duration::from_secs(10);
 
 /// Asks the nodes which of them is the primary.
 pub struct Finder {
@@ -61,7 +66,7 @@ impl Finder {
     }
 
     /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
-    pub async fn run(self, link: Link) {
+    pub async fn run(self, link: Link, gate: SharedGate) {
         let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
         loop {
             sleep(POLL_INTERVAL).await;
@@ -76,9 +81,12 @@ impl Finder {
             if !is_silent || is_new || is_supervised && self.is_behind_firewall(&view).await {
                 confirmed = Instant::now();
             }
-            // A planned failover is over before the second time, and needs the cluster manager meanwhile.
+            // Most planned failovers are over before the second time.
             if std::mem::replace(&mut was_silent, is_silent) && is_silent {
-                match self.ask(&view).await {
+                let is_planned = gate.lock().current_failover().is_some()
+                    && confirmed.elapsed() < MANAGERS_SPARED;
+                match self.ask_with(&view, view.leader_lock.as_ref().filter(|_| !is_planned)).await
+                {
                     Answer::Unchanged => sleep(MANAGER_INTERVAL - POLL_INTERVAL).await,
                     Answer::Moved(view) => drop(link.found.send_replace(Some(*view))),
                     Answer::NoPrimary if link.detour.borrow().is_some() => {}
@@ -134,12 +142,17 @@ impl Finder {
 
     /// Asks the primary of the `view`, and the other nodes unless it is the primary still.
     pub async fn ask(&self, view: &ClusterView) -> Answer {
-        if self.timelines(view, &view.primary).await.iter().any(Option::is_some) {
+        self.ask_with(view, view.leader_lock.as_ref()).await
+    }
+
+    /// The same, but only the cluster managers of this `lock` are asked.
+    async fn ask_with(&self, view: &ClusterView, lock: Option<&LeaderLock>) -> Answer {
+        if self.timelines(view, lock, &view.primary).await.iter().any(Option::is_some) {
             return Answer::Unchanged;
         }
         let others = view.others().map(|(name, address)| async move {
             let node = Primary { name: name.to_owned(), address, timeline: 0 };
-            let timeline = after(view.primary.timeline, self.timelines(view, &node).await)?;
+            let timeline = after(view.primary.timeline, self.timelines(view, lock, &node).await)?;
             Some(Primary { timeline, ..node })
         });
         match join_all(others).await.into_iter().flatten().max_by_key(|it| it.timeline) {
@@ -149,9 +162,13 @@ impl Finder {
     }
 
     /// The timeline of `node` by its supervise, and by its cluster manager. `None` from one that does not call it our primary.
-    async fn timelines(&self, view: &ClusterView, node: &Primary) -> [Option<u32>; 2] {
-        let of_manager =
-            async { self.managers.written_timeline(view.leader_lock.as_ref()?, &node.name).await };
+    async fn timelines(
+        &self,
+        view: &ClusterView,
+        lock: Option<&LeaderLock>,
+        node: &Primary,
+    ) -> [Option<u32>; 2] {
+        let of_manager = async { self.managers.written_timeline(lock?, &node.name).await };
         <[_; 2]>::from(tokio::join!(self.ask_supervise(view, node), of_manager)).map(|answer| {
             answer.filter(|it| it.system_identifier == view.system_identifier).map(|it| it.timeline)
         })

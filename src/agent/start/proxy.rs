@@ -48,7 +48,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone())
             .beside(&daemon.pauser);
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
-    daemon.spawn_until_stop("finder", finder(config)?.run(link));
+    daemon.spawn_until_stop("finder", finder(config)?.run(link, daemon.gate.clone()));
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));

@@ -50,6 +50,8 @@ pub enum PatroniError {
     Unreadable { path: String, source: serde_json::Error },
     #[error("Patroni's main loop hangs; the reason is in the log of Patroni on this node")]
     Hangs,
+    #[error("Patroni is ending, and no longer answers")]
+    Exits,
     #[error("Patroni {found} does not know before_stop; it came with version 3.0.3")]
     TooOld { found: String },
     #[error("Patroni refused {request} with status {status}: {}", words(*.status, .answer))]
@@ -218,7 +220,7 @@ impl Api {
     /// Asks another member.
     pub(super) async fn get(&self, url: &str, limit: Duration) -> Result<String, PatroniError> {
         let (name, request) = (format!("GET {url}"), self.client.get(url));
-        Prepared { name, request, url: url.to_owned() }.send(limit).await
+        Prepared { name, request, url: url.to_owned(), is_in_vain: false }.send(limit).await
     }
 
     pub async fn dynamic(&self) -> Result<Dynamic, PatroniError> {
@@ -380,7 +382,7 @@ impl Api {
         if let Some((user, word)) = self.login.lock().as_ref().filter(|_| changes) {
             request = request.basic_auth(user, Some(word));
         }
-        Prepared { name, url, request }
+        Prepared { name, url, request, is_in_vain: delegate.is_none() && self.is_delegated() }
     }
 }
 
@@ -389,11 +391,17 @@ struct Prepared {
     name: String,
     url: String,
     request: RequestBuilder,
+    /// Its Patroni exits, and accepts no connection. If pgcm filled its short queue, the request of its successor would be
+    /// dropped, and the promotion would come a second later.
+    is_in_vain: bool,
 }
 
 impl Prepared {
     async fn send(self, limit: Duration) -> Result<String, PatroniError> {
-        let Self { name, url, request } = self;
+        let Self { name, url, request, is_in_vain } = self;
+        if is_in_vain {
+            return Err(PatroniError::Exits);
+        }
         // The path would name an action that pgcm may only be testing.
         let silent = |source: reqwest::Error| PatroniError::Silent {
             url: url.clone(),

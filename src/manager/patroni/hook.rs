@@ -91,6 +91,7 @@ impl Hook {
                 interceptor.intercept(Box::pin(stop), LONGEST).await;
             } else if let Some(Exiting { delegate, limit }) = exiting {
                 let _delegated = self.manager.api.delegate(delegate);
+                *self.manager.stops_by.lock() = Some(Instant::now().into_std() + limit);
                 caller.hold_for(limit);
                 interceptor
                     .intercept(Box::pin(async move { self.stop(&caller).await }), limit)

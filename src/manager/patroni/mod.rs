@@ -89,6 +89,8 @@ pub struct PatroniManager {
     restarts: Arc<()>,
     polled: watch::Sender<Option<Polled>>,
     self_fencing: Mutex<self_fencing::State>,
+    /// When a Patroni that is [`exiting`] stops Postgres at the latest.
+    stops_by: Mutex<Option<Instant>>,
     own_files: hook_setting::OwnFiles,
 }
 
@@ -117,6 +119,7 @@ impl PatroniManager {
             restarts: Arc::default(),
             polled: watch::Sender::default(),
             self_fencing: Mutex::default(),
+            stops_by: Mutex::default(),
             own_files: hook_setting::OwnFiles::default(),
         }
     }
@@ -258,7 +261,8 @@ impl ClusterManager for PatroniManager {
 
     fn fences_in(&self) -> Option<Duration> {
         let self_fencing::State::Armed { deadline, .. } = *self.self_fencing.lock() else {
-            return None;
+            // Otherwise proxies would end the transactions that the hook still waits for.
+            return self.stops_by.lock().and_then(|it| it.checked_duration_since(Instant::now()));
         };
         Some(deadline.remaining(Instant::now()))
     }

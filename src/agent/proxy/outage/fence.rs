@@ -158,7 +158,20 @@ impl Outages {
             (fences_in, Some(answers))
         } else {
             let fences_in = self.fences_in(leader).await;
-            (fences_in, if fences_in.is_none() { Some(of_managers().await) } else { None })
+            let answers = match self.supervise(leader.server.ip()) {
+                _ if fences_in.is_some() => None,
+                // One in a container of its own never fences. But it publishes maintenance mode, which saves a query.
+                Some(web)
+                    if !leader.lock.is_paused
+                        && asked.elapsed() < SILENT_INTERVAL
+                        && web.written_timeline().await.is_some() =>
+                {
+                    evidence.is_paused = None;
+                    Some((self.managers.is_alive(&leader.lock, &leader.name).await, None))
+                }
+                _ => Some(of_managers().await),
+            };
+            (fences_in, answers)
         };
         let (is_alive, is_paused) = answers.unzip();
         evidence.is_paused =
