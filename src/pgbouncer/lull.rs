@@ -11,7 +11,7 @@ use crate::pgbouncer::{ConsoleError, Session, shown::Pool};
 pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
 /// A pool that has logged in within this time may still be growing, and begin another login at any moment.
 const GROWS: Duration = Duration::from_millis(150);
-/// How long even an urgent RELOAD waits for logins with TLS.
+/// How long even an urgent RELOAD waits for logins.
 const HANDSHAKE: Duration = Duration::from_millis(250);
 
 impl Session {
@@ -28,6 +28,11 @@ impl Session {
     /// they have.
     pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<bool, ConsoleError> {
         lull(|| self.logs_in(&meant), GROWS, Instant::now() + self.limit / 2).await
+    }
+
+    /// The same for all pools, for a RELOAD that is urgent: a login to a dead primary would never end.
+    pub async fn await_logins_briefly(&self) -> Result<bool, ConsoleError> {
+        self.logins_end(|_| true, Instant::now() + HANDSHAKE).await
     }
 
     /// Waits a moment while a login with TLS is open. A RELOAD frees the settings that its handshake still needs, and PgBouncer

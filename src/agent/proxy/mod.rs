@@ -378,6 +378,8 @@ impl Proxy {
         let untested = |first: &PathBuf| matches!(expected.get(first), Some(None));
         let tested: BTreeSet<PathBuf> =
             files.into_keys().filter(|first| !untested(first)).collect();
+        let primary = self.address();
+        self.processes.iter_mut().for_each(|it| it.primary = primary);
         let answers = reload::follow(&mut self.processes, expected, change).await;
         self.now.address = self.address();
         self.now.reloads = self.processes.iter().map(Process::reloads).sum();

@@ -1,11 +1,12 @@
-//! Decides whether a RELOAD that is not urgent waits for the logins of databases that it does not change. No IO.
+//! Decides whether a RELOAD that is not urgent waits for logins to servers that work. No IO.
 //!
-//! A RELOAD harms those too, unless `server_tls_sslmode` is `disable`. PgBouncer before 1.24 ends them, and their pools then
-//! refuse queries. A later one can crash if it is in a TLS handshake. And readers move just when all pools log in after a
-//! failover.
+//! A RELOAD ends the logins of databases that move, and their pools then refuse queries. It harms the others too, unless
+//! `server_tls_sslmode` is `disable`: PgBouncer before 1.24 ends them, and a later one can crash in a TLS handshake. And
+//! readers move just when all pools log in after a failover.
 
 use std::{
     collections::HashSet,
+    net::IpAddr,
     time::{Duration, Instant},
 };
 
@@ -21,18 +22,26 @@ const STUCK: Duration = Duration::from_secs(3);
 /// What a RELOAD is known to do. The default is for files that cannot be tested.
 #[derive(Default)]
 pub(super) struct Effect {
-    /// The databases that get another place, or are removed. Their logins are of no use afterwards.
+    /// The databases that get another place, or are removed.
     pub(super) moving: HashSet<String>,
     /// Whether each server of those still has a database afterwards.
     keeps_servers: bool,
+    /// The primary, and the servers that stay in use. Any other may be dead.
+    working: HashSet<IpAddr>,
 }
 
 impl Effect {
-    pub(super) fn of(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Self {
+    pub(super) fn of(
+        wanted: &[ShownDatabase],
+        shown: &[ShownDatabase],
+        primary: Option<IpAddr>,
+    ) -> Self {
         let moving = Vec::from_iter(misplaced(wanted, shown).map(|(it, _)| it));
         let kept: HashSet<_> = wanted.iter().flat_map(servers).collect();
         let keeps_servers = moving.iter().copied().flat_map(servers).all(|it| kept.contains(&it));
-        Self { moving: moving.iter().map(|it| it.name.clone()).collect(), keeps_servers }
+        let working =
+            kept.iter().filter_map(|(host, _)| host.parse().ok()).chain(primary).collect();
+        Self { moving: moving.iter().map(|it| it.name.clone()).collect(), keeps_servers, working }
     }
 }
 
@@ -60,7 +69,11 @@ impl Postponement {
         requests: Vec<Request>,
         now: Instant,
     ) -> bool {
-        let counts = |it: &Request| it.is_login && !effect.moving.contains(&it.database);
+        let counts = |it: &Request| {
+            it.is_login
+                && (!effect.moving.contains(&it.database)
+                    || effect.working.contains(&it.server.ip()))
+        };
         let logins: HashSet<Request> = requests.into_iter().filter(counts).collect();
         let limit = if effect.keeps_servers { LIMIT } else { SHORT_LIMIT };
         if logins != self.logins {
@@ -70,7 +83,7 @@ impl Postponement {
         now - self.begun < limit && self.logins.iter().any(|it| it.has_tls || !is_stuck)
     }
 
-    /// Whether other databases were logging in at the last look.
+    /// Whether such logins were open at the last look.
     pub(super) fn has_logins(&self) -> bool {
         !self.logins.is_empty()
     }
@@ -94,7 +107,7 @@ mod tests {
 
     /// The readers use the entry `*`, and the primary is `a`.
     fn readers_move(from: &str, to: &str) -> Effect {
-        Effect::of(&databases(UNNAMED, to), &databases("reports", from))
+        Effect::of(&databases(UNNAMED, to), &databases("reports", from), None)
     }
 
     /// The second at which the RELOAD is sent, if in each second `database` has a login with this `mark`.
@@ -132,9 +145,22 @@ mod tests {
     }
 
     #[test]
+    fn readers_that_move_finish_their_logins_to_a_server_that_works() {
+        let primary = Some([10, 0, 0, 1].into());
+        let from_primary =
+            Effect::of(&databases(UNNAMED, "b"), &databases("reports", "10.0.0.1"), primary);
+        for effect in [from_primary, readers_move("10.0.0.1", "10.0.0.1,c")] {
+            assert_eq!(sent_at(&effect, ("reports", false), |at| (at < 4).then_some(at)), Some(4));
+        }
+    }
+
+    #[test]
     fn the_logins_of_a_database_do_not_delay_its_removal() {
         let shown = databases("reports", "a");
-        assert_eq!(sent_at(&Effect::of(&shown[..1], &shown), ("reports", true), Some), Some(0));
+        assert_eq!(
+            sent_at(&Effect::of(&shown[..1], &shown, None), ("reports", true), Some),
+            Some(0)
+        );
     }
 
     #[test]

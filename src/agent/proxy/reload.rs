@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    net::IpAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -76,6 +77,8 @@ pub struct Process {
     has_primary: bool,
     /// Whether a RELOAD may wait for open logins. Not in a loop that ends as soon as PgBouncer follows.
     pub(super) may_postpone: bool,
+    /// The primary that the files were rendered for.
+    pub(super) primary: Option<IpAddr>,
     /// The wait of the RELOAD for the `pending` change, once that has begun.
     postponement: Option<Postponement>,
     /// Whether this PgBouncer was sent a RELOAD since its start, and did not refuse the last one.
@@ -103,6 +106,7 @@ impl Process {
             pending: Change::Nothing,
             has_primary: false,
             may_postpone: true,
+            primary: None,
             postponement: None,
             reloaded: false,
             not_before: None,
@@ -258,9 +262,19 @@ impl Process {
     ) -> Result<bool, ConsoleError> {
         // Clients may be waiting for a new primary, and logins to the old one are of no use.
         let mut may_end_one = self.pending == Change::Primary;
+        let holds = |it: &Pauser| {
+            let status = it.status().borrow().clone();
+            status.paused || status.in_outage
+        };
+        if may_end_one && self.pauser.as_ref().is_some_and(|it| !holds(it)) {
+            // Readers have gone on during the move, and their logins to standbys succeed.
+            session.await_logins_briefly().await?;
+        }
         if !may_end_one {
             let effect = match files {
-                FileState::Good(wanted) => Effect::of(wanted, &session.databases().await?),
+                FileState::Good(wanted) => {
+                    Effect::of(wanted, &session.databases().await?, self.primary)
+                }
                 _ => Effect::default(),
             };
             if self.postpones(session, &effect).await? {
