@@ -38,7 +38,8 @@ impl AgentRoster<'_> {
     fn no_proxy(&self) -> Option<Finding> {
         let proxies = || self.answered.iter().filter(|it| it.kind == AgentKind::Proxy);
         let registered = self.registered.iter().filter(|it| it.kind == AgentKind::Proxy);
-        let is_missing = !proxies().any(|it| it.pauses) && registered.count() <= proxies().count();
+        let is_missing = !proxies().any(|it| it.pauses && !it.only_readers)
+            && registered.count() <= proxies().count();
         let words = "no `pgcm proxy` with a PgBouncer was found, so clients cannot be paused";
         is_missing
             .then(|| Check::NoProxy.refuse(words, "start it on every machine with a PgBouncer"))

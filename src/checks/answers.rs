@@ -88,7 +88,7 @@ pub(crate) fn judge_agent(
         add(Check::AgentKind.refuse(format!("it reports the kind `{}`", health.kind), remedy));
         return None;
     };
-    let pb::HealthResponse { host, version, pauses, follows, drains, .. } = health;
+    let pb::HealthResponse { host, version, pauses, follows, drains, only_readers, .. } = health;
     Some(Agent {
         host,
         kind,
@@ -96,6 +96,7 @@ pub(crate) fn judge_agent(
         pauses,
         follows,
         drains,
+        only_readers,
         inventory: checked.into(),
         clock,
         peer,

@@ -37,6 +37,8 @@ pub struct Health {
     pub writes: Option<WrittenTimeline>,
     /// Whether it is known to be a standby.
     pub in_recovery: bool,
+    /// Whether all clients of this machine's PgBouncers are at standbys.
+    pub only_readers: bool,
 }
 
 /// The WAL that a primary writes.

@@ -3,7 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    model::{AgentKind, Ahead, Finding, Inventory, Registration, ReportedFinding},
+    model::{
+        AgentKind, Ahead, Effect, Finding, Inventory, Operation, Registration, ReportedFinding,
+    },
     rpc::{Peer, PeerError, pb},
 };
 
@@ -19,6 +21,8 @@ pub struct Agent {
     pub follows: bool,
     /// Whether it can pause in several tries, and spare session pools.
     pub drains: bool,
+    /// Whether all its clients were at standbys.
+    pub only_readers: bool,
     pub inventory: Inventory,
 
     /// How far its clock is ahead of this machine's clock, if it reports the time.
@@ -27,6 +31,11 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Whether its clients can go on during `operation`. Standbys outlast a stop of the primary, but not a major upgrade.
+    pub fn is_spared_by(&self, operation: Operation) -> bool {
+        self.only_readers && operation.has(Effect::Stop)
+    }
+
     /// `finding` as one that this agent has reported.
     pub fn found(&self, finding: Finding) -> ReportedFinding {
         let (by, finding) = (self.peer.name().to_owned(), finding.on(&self.host));
@@ -125,6 +134,7 @@ mod tests {
             pauses,
             follows: pauses,
             drains: true,
+            only_readers: false,
             inventory: Inventory::default(),
             clock: None,
             peer: Peer::new(host, "127.0.0.1:1", host, &options).expect("an address"),

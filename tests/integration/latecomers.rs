@@ -34,3 +34,24 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());
     assert!(etcd.get("/failover").await.expect("etcd answers").is_none());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_are_paused_only_if_they_have_come_to_the_primary_since_the_checks() {
+    for have_come in [false, true] {
+        let (server, _etcd, cluster) = start().await;
+        cluster.publish_address().await;
+        cluster.only_readers_at(Some("app01/proxy"));
+        cluster.fault("prepare", Fault::Waits);
+        let pgcm = Pgcm::new(&server);
+        let running = pgcm.start(&["failover"]);
+        cluster.is_called("prepare", 1).await;
+        cluster.only_readers_at((!have_come).then_some("app01/proxy"));
+        cluster.heal();
+        let (status, stdout, stderr) =
+            tokio::task::spawn_blocking(|| end(running)).await.expect("ends");
+        assert_eq!(status, 0, "{stdout}{stderr}");
+        let changes = cluster.changes();
+        let is_paused = changes.iter().any(|it| it.contains("app01") && it.contains("pause"));
+        assert_eq!(is_paused, have_come, "{changes:?}");
+    }
+}

@@ -99,6 +99,8 @@ struct State {
     has_shortcuts: bool,
     /// Whether agents take part in several tries to pause, and report about their clients.
     drains: bool,
+    /// The agent whose clients are all at standbys.
+    only_readers: Option<String>,
     /// Calls with arguments that are wrong in every test.
     surprises: Vec<String>,
 }
@@ -273,6 +275,10 @@ impl FakeCluster {
     /// From now on supervises warm their buffers and prepare twice, and a new primary demands a standby before it has one.
     pub fn has_shortcuts(&self) {
         self.lock().has_shortcuts = true;
+    }
+
+    pub fn only_readers_at(&self, agent: Option<&str>) {
+        self.lock().only_readers = agent.map(str::to_owned);
     }
 
     /// From now on agents take part in several tries to pause. They have no clients.

@@ -22,7 +22,7 @@ use crate::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, StoreKind,
         Verdict, finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
     },
-    pgbouncer::{Console, secrets},
+    pgbouncer::{Console, all, files::Files, secrets},
 };
 
 /// After its start, pgcm first tests PgBouncer's files. The checks wait this long for the result.
@@ -48,6 +48,29 @@ impl ProxyChecks {
     fn may_be_paused(&self, name: &str) -> bool {
         self.destinations.borrow().placement.stays(name)
             || self.pauser.borrow().databases.iter().any(|it| it == name)
+    }
+
+    /// Whether all clients are at standbys. The PgBouncer of a node never counts, because a load balancer sends it writers
+    /// after a promotion.
+    async fn has_only_readers(&self) -> bool {
+        let ProxyState { address, proven, .. } = *self.proxy.borrow();
+        let known = self.destinations.borrow().clone();
+        let is_current =
+            proven && known.nodes.first().is_some_and(|it| Some(it.address) == address);
+        if !is_current || known.nodes.iter().any(|it| it.node == self.node) {
+            return false;
+        }
+        let seen = all::each(&self.consoles, |console| async move {
+            let session = console.connect().await?;
+            Ok((session.file().await?, session.blockers().await?))
+        });
+        seen.await.into_iter().all(|seen| {
+            let Ok((Some(file), used)) = seen else { return false };
+            // A transaction stays at a standby that is promoted.
+            used.iter().all(|it| it.server != address)
+                && Files::of(&file, &[].into())
+                    .is_some_and(|it| known.are_all_standbys(&it, &self.node))
+        })
     }
 
     /// The salts of the SCRAM secrets that PgBouncer has for its users. `None` if its console does not answer.
@@ -151,7 +174,8 @@ impl Checks for ProxyChecks {
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
     async fn health(&self) -> Health {
-        let (mut pgbouncer, of_clients) = tokio::join!(
+        let (only_readers, mut pgbouncer, of_clients) = tokio::join!(
+            self.has_only_readers(),
             pgbouncer::health(&self.consoles),
             clients::findings(&self.consoles, |name| self.may_be_paused(name))
         );
@@ -163,7 +187,7 @@ impl Checks for ProxyChecks {
         let parts = [state.pgbouncer, state.render, state.forgotten];
         let trouble = parts.into_iter().flatten().next();
         if pgbouncer.verdict == Verdict::Healthy {
-            if let Some(refusal) = self.logins.borrow().by_primary() {
+            if let Some(refusal) = self.logins.borrow().by_primary(&self.destinations.borrow()) {
                 pgbouncer = Component::new("pgbouncer", Verdict::Failed, refusal);
             } else if let Some(trouble) = trouble {
                 let verdict = if state.proven { Verdict::Degraded } else { Verdict::Failed };
@@ -191,7 +215,7 @@ impl Checks for ProxyChecks {
         }
         let admission =
             Admission { needed: self.logins.borrow().needed.clone(), barred: Vec::new() };
-        Health { components, admission, ..Health::default() }
+        Health { components, admission, only_readers, ..Health::default() }
     }
 }
 

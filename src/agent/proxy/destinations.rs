@@ -89,6 +89,16 @@ impl Destinations {
         self.nodes.iter().position(is_at).is_some_and(|place| place > 0)
     }
 
+    /// Whether each database in these `files` of the machine `own` leads directly to standbys.
+    pub(super) fn are_all_standbys(&self, files: &Files, own: &str) -> bool {
+        let Some((primary, standbys)) = self.nodes.split_first() else { return false };
+        let mut databases = files.entries();
+        databases.retain(|it| it.is_database());
+        let is_at_standby =
+            |it| !primary.serves(it, own) && standbys.iter().any(|node| node.serves(it, own));
+        files.unreadable().is_none() && !databases.is_empty() && databases.iter().all(is_at_standby)
+    }
+
     /// A finding if databases would still lead to a node of this cluster after the switch of a major upgrade, which
     /// fences it. `own` is the name of this machine.
     pub(super) fn fenced(&self, own: &str) -> Option<Finding> {
@@ -210,6 +220,21 @@ mod tests {
         let all = Destinations { nodes: nodes(&[5432; 3], ""), ..Destinations::default() };
         let found = ["pg02,pg03", "10.0.0.2", "10.0.0.1", "other"].map(|it| all.is_for_readers(it));
         assert_eq!(found, [true, true, false, false]);
+    }
+
+    #[test]
+    fn one_database_that_may_lead_to_the_primary_makes_all_wait() {
+        for (databases, expected) in [
+            ("* = host=10.0.0.2,10.0.0.3", true),
+            ("* = host=10.0.0.2,10.0.0.1", false),
+            ("reports = host=pg02\napp = host=pg01", false),
+            ("* = host=pg02 port=6432", false),
+            ("", false),
+        ] {
+            let all =
+                Destinations { nodes: nodes(&[5432; 3], databases), ..Destinations::default() };
+            assert_eq!(all.are_all_standbys(&all.nodes[0].files, "app01"), expected, "{databases}");
+        }
     }
 
     #[test]

@@ -36,6 +36,7 @@ const QUICK: usize = 12;
 const MOST: usize = 8;
 /// The most logins (database and user) that the health report lists. With more, it lists none.
 const LISTED: usize = 100;
+const CONSOLE_USER: &str = "pgbouncer";
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
 /// Time limit for the test query through a target's own PgBouncer. A failover waits for that test.
@@ -120,8 +121,9 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// Why clients cannot work with the current primary, if that is so.
-    pub fn by_primary(&self) -> Option<String> {
+    /// Why clients cannot work with the primary, if that is so, and it has not moved since the test.
+    pub fn by_primary(&self, now: &Destinations) -> Option<String> {
+        now.nodes.first().filter(|it| it.node == self.primary)?;
         self.reasons.get(&self.primary).map(|why| refusal(&self.primary, why))
     }
 
@@ -278,7 +280,9 @@ impl<'a> Clients<'a> {
         if is_guess {
             let database = placement.example().to_owned();
             let guess = |user: &String| Login { database: database.clone(), user: user.clone() };
-            logins.extend(self.users.iter().take(MOST).map(guess));
+            // PgBouncer always lists the user of its console. Postgres would log each try as a failed login.
+            let is_likely = |user: &&String| *user != CONSOLE_USER || self.users.len() == 1;
+            logins.extend(self.users.iter().filter(is_likely).take(MOST).map(guess));
         }
         let own = logins.len();
         // A wrong guess would itself be remembered as a failed login.

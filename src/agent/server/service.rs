@@ -108,6 +108,7 @@ impl pb::agent_server::Agent for Api {
             written_timeline: writes.timeline,
             written_cluster: writes.system_identifier,
             in_recovery: found.in_recovery,
+            only_readers: found.only_readers,
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),

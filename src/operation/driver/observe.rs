@@ -114,6 +114,13 @@ impl Run {
             it.kind == Some(AgentKind::Proxy) || self.operation.needs(&it.finding.check)
         };
         observed.findings.retain(matters);
+        for agent in observed.agents.iter().filter(|it| it.is_spared_by(self.operation)) {
+            let blocks_pause =
+                |check: &Check| matches!(check, Check::OpenTransactions | Check::SessionPools);
+            observed
+                .findings
+                .retain(|it| it.by != agent.peer.name() || !blocks_pause(&it.finding.check));
+        }
         Ok(observed)
     }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +32,20 @@ const TERMINATE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// While pgcm waits, it prepares the nodes again after this long, so that the shutdown has little to write.
 const PREPARED_FOR: Duration = Duration::from_secs(15);
+
+/// Limit for asking a proxy again whether its clients are at standbys. The moment to pause must not pass meanwhile.
+const READERS_LIMIT: Duration = Duration::from_secs(1);
+
+/// Takes those of the `spared` agents in whose readers may have come to the primary since the checks.
+async fn mind_readers(held: &HeldClients, spared: &mut Vec<Arc<Agent>>) {
+    let answers = join_all(spared.iter().map(|it| it.peer.health(READERS_LIMIT))).await;
+    for (agent, answer) in std::mem::take(spared).into_iter().zip(answers) {
+        match answer {
+            Ok(health) if health.only_readers => spared.push(agent),
+            _ => held.add(&[agent]),
+        }
+    }
+}
 
 impl Run {
     /// How long pgcm may look for a moment to pause. Zero if one of the `agents` is too old for several tries.
@@ -67,13 +82,14 @@ impl Run {
     /// The step `pause`: waits for a good moment, and holds all clients.
     pub(super) async fn pause(&self, table: &dyn Table) -> Result<(), StepError> {
         let (checked, options) = (self.checked()?, &self.options);
-        let held =
-            self.held.get_or_init(|| HeldClients::new(&checked.agents, options.pause_expiry));
+        let (spared, agents): (Vec<_>, Vec<_>) =
+            checked.agents.iter().cloned().partition(|it| it.is_spared_by(self.operation));
+        let held = self.held.get_or_init(|| HeldClients::new(&agents, options.pause_expiry));
         let drain_options = self.drain_options(&checked.agents, &self.findings.lock());
         let is_single = drain_options.timeout.is_zero();
         let mut drain =
             Drain::new(self, held, (&checked.primary, &checked.supervise), drain_options);
-        let result = self.drain(table, held, &mut drain).await;
+        let result = self.drain(table, held, spared, &mut drain).await;
         self.facts.lock().held_first = drain.held_first.iter().cloned().collect();
         if is_single {
             return result;
@@ -95,13 +111,14 @@ impl Run {
         &self,
         table: &dyn Table,
         held: &HeldClients,
+        mut spared: Vec<Arc<Agent>>,
         drain: &mut Drain<'_>,
     ) -> Result<(), StepError> {
         let mut prepared_at = Instant::now();
         loop {
             let next = drain.next().await?;
             if matches!(next, NextAction::PauseTry(_)) {
-                self.mind_new_agents(held).await?;
+                tokio::join!(self.mind_new_agents(held), mind_readers(held, &mut spared)).0?;
             }
             match next {
                 NextAction::PauseTry(this) if self.try_once(table, held, drain, &this).await? => {

@@ -182,6 +182,7 @@ impl Plan {
         let (options, drain_options) = (&run.options, run.drain_options(&observed.agents, &[]));
         let pause = pausers(&observed.agents)
             .into_iter()
+            .filter(|(_, agent)| !agent.is_spared_by(run.operation))
             .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })
             .collect();
         Self {
@@ -236,7 +237,10 @@ impl Report {
             if facts.has_requested_change { &facts.new_primary } else { &old_primary }.clone();
         let continued =
             held.and_then(HeldClients::ended_at).map(|at| at.max(facts.commits_at.unwrap_or(at)));
-        let exit = exit(&outcome, held.is_some_and(HeldClients::have_waited));
+        let exit = exit(
+            &outcome,
+            facts.has_requested_change || held.is_some_and(HeldClients::have_waited),
+        );
         let tries_ms: Vec<u64> = held.iter().flat_map(|it| it.given_up()).map(millis).collect();
         Self {
             kind: run.operation.history,
