@@ -6,7 +6,7 @@ use crate::{
         words::{outcome, span, step},
     },
     model::{
-        Change, Check, Primary, Quality, RUNNING,
+        Change, Check, Operation, Primary, Quality, RUNNING,
         change::{Entry, Kind},
         rewind::Rewind,
     },
@@ -57,6 +57,9 @@ fn notes(change: &Change) -> Vec<String> {
             .filter(|_| change.kind == Kind::Pause)
             .map(|it| format!("for {it}")),
     );
+    if change.operation.as_deref() == Some(Operation::MANAGER_STOP.name) {
+        notes.push("begun by the cluster manager".to_owned());
+    }
     notes.extend(change.rewind.iter().map(Rewind::text));
     if change.kind == Kind::Other {
         notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
