@@ -45,6 +45,19 @@ async fn the_chart_installs_with_few_rights_and_harms_nothing() {
     assert_eq!(data().unwrap(), before);
 
     install(&server, "old", EXISTING).unwrap();
+    for (operator, words) in [("zalando", "additionalVolumes"), ("crunchy", ".hippo-pods.default.")]
+    {
+        install(
+            &server,
+            "old",
+            &format!("{EXISTING},existing.operator={operator},existing.cluster=hippo"),
+        )
+        .unwrap();
+        let manifest = server
+            .command("kubectl get configmap old-manifest --output jsonpath={.data.manifest}")
+            .unwrap();
+        assert!(manifest.contains(words), "{manifest}");
+    }
     server.command("helm uninstall shop old").unwrap();
     let left = server
         .command("kubectl get configmaps,secrets,deployments,statefulsets,roles --output name");
@@ -58,6 +71,7 @@ fn wrong_values_and_foreign_objects_are_refused(server: &ApiServer) {
         ("pooler.writers=3", "postgres.enabled=true"),
         ("postgres.enable=true", "'enable' not allowed"),
         ("existing.serviceAccount=theirs", "pooler.userlistSecret"),
+        ("existing.operator=crunchy", "existing.cluster"),
         (NEW, "\"taken-store\""),
     ] {
         let error = install(server, "taken", values).unwrap_err();

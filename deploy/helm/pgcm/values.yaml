@@ -48,6 +48,10 @@ postgres:
 
 # A StatefulSet with Patroni that exists. The chart does not change it, but prints a patch.
 existing:
+  # zalando or crunchy, if that operator owns it. The directory operators has the values for each.
+  operator: ""
+  # Then the name of its object of the kind postgresql or PostgresCluster.
+  cluster: ""
   # The service account of its pods. It gets the rights to pgcm's store.
   serviceAccount: ""
   # The name of Patroni's container, and the ID of the user that runs Postgres.

@@ -16,7 +16,7 @@ app.kubernetes.io/component: {{ last . }}
 {{/* The variables that configure pgcm. Takes the root, and more settings that the user's win over. */}}
 {{- define "pgcm.settings" -}}
 {{- $root := first . -}}
-{{- $all := merge (dict "PGCM__MANAGER" "patroni" "PGCM__STORE" "kubernetes"
+{{- $all := mergeOverwrite (dict "PGCM__MANAGER" "patroni" "PGCM__STORE" "kubernetes"
       "PGCM__KUBERNETES__NAME" (printf "%s-store" $root.Release.Name)
       "PGCM__API__CA_FILE" "/secrets/ca.crt" "PGCM__API__CERTIFICATE_FILE" "/secrets/tls.crt"
       "PGCM__API__KEY_FILE" "/secrets/tls.key") (last .) -}}
@@ -25,8 +25,8 @@ app.kubernetes.io/component: {{ last . }}
 {{- $_ := set $all (printf "PGCM__%s__%s" $section $key | upper | replace "-" "_") $value }}
 {{- end }}
 {{- end -}}
-- {name: PGCM__NODE__NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-- {name: PGCM__NODE__ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+- {name: PGCM__NODE__NAME, valueFrom: {fieldRef: {apiVersion: v1, fieldPath: metadata.name}}}
+- {name: PGCM__NODE__ADDRESS, valueFrom: {fieldRef: {apiVersion: v1, fieldPath: status.podIP}}}
 {{- include "pgcm.variables" $all }}
 {{- end }}
 
@@ -56,3 +56,8 @@ spec:
 
 {{- define "pgcm.passwords" }}{{ .Values.postgres.passwordsSecret | default (printf "%s-passwords" .Release.Name) }}{{ end }}
 {{- define "pgcm.nodeSecret" }}{{ .Values.certificates.nodeSecret | default (printf "%s-node-tls" .Release.Name) }}{{ end }}
+
+{{/* The service account of an existing cluster's pods. */}}
+{{- define "pgcm.theirAccount" }}
+{{- with .Values.existing }}{{ .serviceAccount | default (ternary (print .cluster "-instance") "" (eq .operator "crunchy")) }}{{ end }}
+{{- end }}

@@ -1,6 +1,9 @@
 {{- /* What the schema cannot say in clear words. */ -}}
 {{- $values := .Values }}
-{{- if eq $values.postgres.enabled (not (empty $values.existing.serviceAccount)) }}
+{{- if and $values.existing.operator (not $values.existing.cluster) }}
+{{- fail "set existing.cluster to the name of your cluster's object for the operator" }}
+{{- end }}
+{{- if eq $values.postgres.enabled (not (empty (include "pgcm.theirAccount" .))) }}
 {{- fail "set either postgres.enabled=true for a new cluster, or existing.serviceAccount to the service account of your Patroni's pods" }}
 {{- end }}
 {{- if or (not $values.images.pooler) (and $values.postgres.enabled (not $values.images.postgres)) }}

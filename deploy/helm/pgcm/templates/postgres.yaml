@@ -48,6 +48,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector: {{- $labels | nindent 4 }}
   ports:
     - {name: postgres, port: 5432}

@@ -34,4 +34,4 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $store }}}
 subjects:
   - {kind: ServiceAccount, name: {{ .Release.Name }}-pooler}
-  - {kind: ServiceAccount, name: {{ .Values.existing.serviceAccount | default (printf "%s-postgres" .Release.Name) }}}
+  - {kind: ServiceAccount, name: {{ include "pgcm.theirAccount" . | default (printf "%s-postgres" .Release.Name) }}}
