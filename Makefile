@@ -58,7 +58,7 @@ acceptance: setup ## a Docker cluster under load; CLUSTER=plain|patroni TESTS="w
 applications: setup ## failovers next to jobs, a job queue and real drivers; N=3 CLUSTER=plain|patroni TESTS="word …"
 	@docker/applications
 
-faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni|consul
+faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni|consul|kubernetes
 	@docker/faults
 
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
@@ -70,8 +70,8 @@ production: setup ## measure failovers with delay, many databases or much load; 
 onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded|archived|consul
 	@docker/onboarding $(or $(LAYOUT),debian)
 
-twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating consul" EVENTS="name …" SEED=1 OLD=commit
-	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating consul); do docker/twins $$it || status=1; done; exit $$status
+twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating consul kubernetes" EVENTS="name …" SEED=1 OLD=commit
+	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating consul kubernetes); do docker/twins $$it || status=1; done; exit $$status
 
 rollout: setup ## a major upgrade in three commands; WHAT="next kills moves machines times" CLUSTER=patroni
 	@docker/rollout $(or $(WHAT),next)

@@ -27,7 +27,7 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
             then set by --mode; a running cluster keeps what it has
   --store   consul: Patroni and pgcm use Consul, and no etcd runs; needs micromamba
   --kubernetes  a Kubernetes in one container instead, with the Helm chart; needs micromamba.
-            demo deletes the primary's pod. Of the other options only --mode applies
+            demo deletes the primary's pod. Of the other options only --mode and --without-pgcm apply
   --plain   Debian's packages with Debian's configuration, changed only by the commands of
             docs/guides/set-up-pacemaker.md. The other cluster is tuned for a machine that
             all nodes share
@@ -237,8 +237,8 @@ main() {
     ''|sync|quorum|async) ;;
     *) fail "--mode takes sync, quorum or async, not '$wanted_mode'" ;;
   esac
-  [[ -z $wants_kubernetes || -z ${wanted_debian#trixie}${wanted_manager#patroni}$wanted_kind$wanted_store$wanted_monitoring$wants_old$without_pgcm ]] \
-    || fail "--kubernetes can be used only with --mode"
+  [[ -z $wants_kubernetes || -z ${wanted_debian#trixie}${wanted_manager#patroni}$wanted_kind$wanted_store$wanted_monitoring$wants_old ]] \
+    || fail "--kubernetes can be used only with --mode and --without-pgcm"
   case "$wanted_store" in
     ''|etcd) ;;
     consul) [ "${wanted_manager:=patroni}" = patroni ] || fail "the playground has Consul only with --manager patroni" ;;

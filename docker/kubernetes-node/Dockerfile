@@ -6,8 +6,8 @@ RUN printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
  && chmod +x /usr/sbin/policy-rc.d \
  && apt-get update -qq \
  && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends \
-      catatonit containerd containernetworking-plugins etcd-server iproute2 iptables jq nftables openssl \
-      postgresql-client procps runc \
+      catatonit containerd containernetworking-plugins curl etcd-server iproute2 iptables jq nftables openssl \
+      postgresql-client procps python3-psycopg2 runc \
  && cd /tmp \
  && apt-get download -qq "postgresql-$(ls /usr/lib/postgresql)" \
  && dpkg-deb --fsys-tarfile postgresql-*.deb | tar --extract --directory / --wildcards '*/bin/pgbench' \

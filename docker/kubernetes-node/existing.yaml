@@ -1,4 +1,4 @@
-# Two Patroni pods as somebody has them before pgcm comes: Endpoints as the store, asynchronous replication, Patroni's
+# Patroni's pods as somebody has them before pgcm comes: Endpoints as the store, asynchronous replication, Patroni's
 # default timing, and no hook.
 apiVersion: v1
 kind: List
@@ -14,6 +14,10 @@ items:
     roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: theirs}
     subjects: [{kind: ServiceAccount, name: theirs}]
   - {apiVersion: v1, kind: Service, metadata: {name: theirs}, spec: {ports: [{port: 5432}]}}
+  - apiVersion: v1
+    kind: Service
+    metadata: {name: theirs-replicas}
+    spec: {ports: [{port: 5432}], selector: {cluster-name: theirs, role: replica}}
   - apiVersion: v1
     kind: Secret
     metadata: {name: old-passwords}
@@ -41,8 +45,9 @@ items:
       name: theirs
       labels: &labels {application: patroni, cluster-name: theirs}
     spec:
-      replicas: 2
+      replicas: 3
       serviceName: theirs
+      podManagementPolicy: Parallel
       selector: {matchLabels: *labels}
       volumeClaimTemplates:
         - metadata: {name: pgdata}
@@ -56,13 +61,16 @@ items:
           containers:
             - name: patroni
               image: "@IMAGE@"
-              args: [patroni, /settings/patroni.yml]
+              args: [patroni, /settings]
               env:
                 - {name: PATRONI_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
                 - {name: PATRONI_KUBERNETES_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
                 - {name: PATRONI_RESTAPI_CONNECT_ADDRESS, value: "$(PATRONI_KUBERNETES_POD_IP):8008"}
                 - {name: PATRONI_POSTGRESQL_CONNECT_ADDRESS, value: "$(PATRONI_KUBERNETES_POD_IP):5432"}
                 - {name: POSTGRES_APP_PASSWORD, value: app}
+                - {name: PATRONICTL_CONFIG_FILE, value: /settings}
+                - {name: PGHOST, value: /sockets}
+              resources: {requests: {cpu: 250m}}
               readinessProbe: {httpGet: {path: /readiness, port: 8008}, periodSeconds: 3}
               volumeMounts:
                 - {name: pgdata, mountPath: /var/lib/postgresql}

@@ -10,13 +10,14 @@ if clippy-driver --version > /dev/null 2>&1; then export RUSTC_WORKSPACE_WRAPPER
 
 export PGCM_DEBIAN=${DEBIAN:-trixie}
 # CLUSTER=plain tests the cluster of `start-cluster.sh --plain`, and CLUSTER=patroni that of `--manager patroni`.
-# CLUSTER=consul is that of `--store consul`, for the fault campaign.
+# CLUSTER=consul is that of `--store consul`, and CLUSTER=kubernetes that of `--kubernetes`, for the fault campaign.
 case ${CLUSTER:-} in
   '') ;;
   plain) export PGCM_PLAIN=1 ;;
   patroni) export PGCM_MANAGER=patroni ;;
   consul) export PGCM_MANAGER=patroni PGCM_STORE=consul ;;
-  *) echo "CLUSTER takes plain, patroni, consul or nothing, not '$CLUSTER'" >&2; exit 2 ;;
+  kubernetes) export PGCM_MANAGER=patroni PGCM_STATEFULSET=demo-postgres ;;
+  *) echo "CLUSTER takes plain, patroni, consul, kubernetes or nothing, not '$CLUSTER'" >&2; exit 2 ;;
 esac
 
 # The directory in which cargo puts the programs of that profile.

@@ -18,7 +18,7 @@ boot_kubernetes() {
     --volume "$root/docker/kubernetes-node:/opt/playground:ro" --volume "$root/deploy/helm/pgcm:/opt/chart:ro" \
     pgcm-kubernetes catatonit -P > /dev/null \
     || fail "the node does not start; see above. If it lacks net.bridge, run: modprobe br_netfilter"
-  in_node kubernetes prepare
+  in_node kubernetes prepare "${PGCM_DISK_MB:-}"
   for name in containerd etcd kube-apiserver; do in_node kubernetes component "$name"; done
   has_image pgcm-pause || in_node kubernetes tar -C /usr/bin -ch catatonit \
     | docker import --change 'CMD ["/catatonit", "-P"]' - pgcm-pause > /dev/null
@@ -61,8 +61,24 @@ is_whole() {
 
 demo_problems() { is_whole demo demo-postgres; }
 
+# set_kubernetes_mode MODE [STATEFULSET]
 set_kubernetes_mode() {
-  kubectl exec demo-postgres-0 -- patronictl edit-config --force --quiet --set "synchronous_mode=$(synchronous_mode "$1")"
+  kubectl exec "${2:-demo-postgres}-0" -- patronictl edit-config --force --quiet --set "synchronous_mode=$(synchronous_mode "$1")"
+}
+
+# The objects of a Patroni that was made without pgcm. Its containers share no processes, and it has no preStop.
+their_manifest() { sed "s/@IMAGE@/$(loaded pgcm-postgres)/" "$root/docker/kubernetes-node/existing.yaml"; }
+
+up_without_pgcm() {
+  local role
+  their_manifest | kubectl apply --filename - > /dev/null
+  for role in writers:theirs readers:theirs-replicas; do
+    sed "s/@IMAGE@/$(loaded pgcm-pgbouncer)/; s/@ROLE@/${role%:*}/; s/@SERVICE@/${role#*:}/" \
+      "$root/docker/kubernetes-node/their-pooler.yaml" | kubectl apply --filename - > /dev/null
+  done
+  wait_until 300 "three pods with Postgres" kubectl rollout status --timeout 10s statefulset/theirs deployment/their-{writers,readers}
+  [ -z "$wanted_mode" ] || set_kubernetes_mode "$wanted_mode" theirs
+  say "the StatefulSet 'theirs' is up; look at it with: docker exec $(container kubernetes) kubectl get all"
 }
 
 up_in_kubernetes() {
@@ -77,6 +93,7 @@ up_in_kubernetes() {
     say "starting Kubernetes"
     boot_kubernetes
   fi
+  if [ -n "$without_pgcm" ]; then up_without_pgcm; return; fi
   say "helm upgrade --install demo"
   install_chart demo --set postgres.enabled=true > /dev/null || fail "the chart was not installed; see above"
   wait_until 300 "three pods with Postgres, and their poolers" is_healthy demo_problems

@@ -16,6 +16,7 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         load::{Load, Seen},
+        pods::{has_pods, on_node},
         state::retry,
     },
     machine,
@@ -92,9 +93,14 @@ fn variable(name: &str) -> String {
 async fn one_way_to_move_the_primary() {
     let cluster = Cluster::named();
     let (name, way) = (variable("COMPARED"), variable("MOVE"));
-    let facts = machine::describe(&cluster).await;
+    // A pod lacks most of the programs that this asks.
+    let facts = if has_pods() { Vec::new() } else { machine::describe(&cluster).await };
     let run = async |script: &str| {
-        drop(cluster.exec_within("pg01", &["bash", "-c", script], 5 * WHOLE).await.done());
+        let ended = match has_pods() {
+            true => on_node(script).await,
+            false => cluster.exec_within("pg01", &["bash", "-c", script], 5 * WHOLE).await,
+        };
+        ended.done();
     };
     let planned = repeat(&cluster, "failover", async || run(&way).await).await;
     let (mut reboots, mut restarts) = (Vec::new(), Vec::new());
@@ -147,9 +153,13 @@ async fn repeat(cluster: &Cluster, what: &str, event: impl AsyncFn()) -> Vec<Fai
 
 async fn reboot_primary(cluster: &Cluster) {
     let primary = primary(cluster).await.expect("a primary");
-    // The machine may end before the command does.
-    cluster.exec(primary, &["systemctl", "poweroff"]).await;
-    cluster.start_when_off(primary).await;
+    if has_pods() {
+        cluster.docker("delete", primary).await.done();
+    } else {
+        // The machine may end before the command does.
+        cluster.exec(primary, &["systemctl", "poweroff"]).await;
+        cluster.start_when_off(primary).await;
+    }
     streams(cluster).await;
 }
 
@@ -186,7 +196,9 @@ async fn primary(cluster: &Cluster) -> Option<&'static str> {
 /// Waits until the next failover can begin. `READY` does what that needs on each node, besides standbys that stream.
 async fn ready(cluster: &Cluster) {
     let command = env::var("READY").unwrap_or_default();
-    cluster.shell_on_nodes(&command).await;
+    if !command.is_empty() {
+        cluster.shell_on_nodes(&command).await;
+    }
     streams(cluster).await;
 }
 
@@ -241,7 +253,8 @@ fn table(title: &str, ways: &[Way], runs: impl Fn(&Way) -> &[Failover]) -> Strin
 fn page(ways: &[Way]) -> String {
     let mut text = format!("{CLIENTS} clients commit a row each {} ms.\n", PACE.as_millis());
     text += &table("Planned failovers", ways, |way| &way.planned);
-    text += &table("The primary's machine reboots", ways, |way| &way.reboots);
+    text +=
+        &table("The primary's machine reboots, or its pod is deleted", ways, |way| &way.reboots);
     text += &table("Rolling restarts", ways, |way| &way.restarts);
     let mut sorted: Vec<&Way> = ways.iter().collect();
     text.push_str(

@@ -12,8 +12,9 @@ use serde_json::json;
 
 use crate::{
     docker::{
-        cluster::{Cluster, NODES},
+        cluster::{Cluster, NODES, has_consul},
         held::HeldFailover,
+        pods::has_pods,
         state::{Roles, retry},
     },
     inject,
@@ -99,6 +100,8 @@ impl Campaign {
 
     fn results(&self) -> std::path::PathBuf {
         let cluster = match self.options.manager {
+            _ if has_pods() => "-kubernetes",
+            _ if has_consul() => "-consul",
             Manager::Patroni => "-patroni",
             Manager::Pacemaker if self.options.plain => "-plain",
             Manager::Pacemaker => "",

@@ -5,9 +5,11 @@ use std::time::Duration;
 use crate::{
     docker::{
         cluster::{Cluster, Ended, MACHINES, NODES, has_consul},
+        pods::has_pods,
         state::retry,
     },
     plan::Fault,
+    pods,
 };
 
 /// Limit for one command in a container. A paused container does not answer at all.
@@ -38,7 +40,16 @@ const FILL: &str = "cd /var/lib/postgresql
 /// # Errors
 /// The reason why the fault was not applied.
 pub(crate) async fn strike(cluster: &Cluster, fault: Fault, node: &str) -> Result<(), String> {
-    let ended = match fault {
+    let of_pod = if has_pods() { pods::strike(fault, node).await } else { None };
+    let ended = match of_pod {
+        Some(ended) => ended,
+        None => strike_machine(cluster, fault, node).await,
+    };
+    ended.result().map(drop).map_err(|why| format!("{} on {node}: {why}", fault.name()))
+}
+
+async fn strike_machine(cluster: &Cluster, fault: Fault, node: &str) -> Ended {
+    match fault {
         Fault::KillContainer => cluster.kill(node).await,
         Fault::PauseContainer => cluster.docker("pause", node).await,
         Fault::KillPostmaster => {
@@ -67,13 +78,17 @@ pub(crate) async fn strike(cluster: &Cluster, fault: Fault, node: &str) -> Resul
             let rules = rules(cluster, fault, node).await;
             shell(cluster, node, &format!("set -e; {rules}")).await
         }
-    };
-    ended.result().map(drop).map_err(|why| format!("{} on {node}: {why}", fault.name()))
+    }
 }
 
 /// Removes what `fault` left on `node`, if it is still there. Killed processes are restarted by the node
 /// itself, or not at all. Machines that are off are started elsewhere.
 pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<(), String> {
+    if has_pods()
+        && let Some(ended) = pods::heal(fault, node).await
+    {
+        return ended.result().map(drop);
+    }
     let remedy = match fault {
         Fault::PauseContainer => {
             return match cluster.state(node).await.as_str() {

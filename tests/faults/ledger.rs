@@ -19,6 +19,7 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         load::{connect, conninfo},
+        pods,
         state::retry,
     },
     verdict::{Acknowledgement, Key, Write},
@@ -72,7 +73,10 @@ impl Ledger {
             Writer { reconnects: true, ..writer("restless", &pool, POOL_PORT, IMPATIENT) },
         ];
         for node in NODES {
-            let address = cluster.address(node).await;
+            let address = match pods::host_name(node) {
+                Some(name) => name,
+                None => cluster.address(node).await,
+            };
             writers.push(writer(&format!("past-{node}"), &address, POSTGRES_PORT, IMPATIENT));
         }
         let mut writes = ledger::Ledger::default();

@@ -13,6 +13,7 @@ mod inject;
 mod ledger;
 mod options;
 mod plan;
+mod pods;
 mod random;
 mod recover;
 mod report;

@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::{
     docker::{
         cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni},
+        pods::{has_pods, on_node},
         state::retry,
     },
     inject,
@@ -37,7 +38,8 @@ pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Result<Recovery, St
     };
     broken.push_str(&cluster.exec_within("pg01", &["sh", "-c", view], COMMAND).await.text());
     keep_logs(cluster, logs).await;
-    for repair in [cleanup, "a power cycle of all nodes"] {
+    // Patroni cannot be restarted without its container.
+    for repair in [cleanup, "a power cycle of all nodes"].into_iter().skip(has_pods().into()) {
         if repair == cleanup {
             for node in NODES {
                 cluster.exec_within(node, &["sh", "-c", cleanup], COMMAND).await;
@@ -73,7 +75,10 @@ pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<S
 /// What Patroni itself lacks: three members on one timeline, of which it would promote a standby.
 async fn patroni_misses(cluster: &Cluster) -> Option<String> {
     let ask = ["curl", "-sSf", "localhost:8008/cluster"];
-    let said = cluster.exec_within("pg01", &ask, COMMAND).await;
+    let said = match has_pods() {
+        true => on_node("curl -sSf --max-time 10 $(pod address pg01):8008/cluster").await,
+        false => cluster.exec_within("pg01", &ask, COMMAND).await,
+    };
     let view: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
     let members = view["members"].as_array().cloned().unwrap_or_default();
     let with = |role: &str| members.iter().filter(|member| member["role"] == role).count();
@@ -95,7 +100,10 @@ pub(crate) async fn keep_logs(cluster: &Cluster, directory: &Path) {
         return;
     }
     for machine in MACHINES {
-        let said = cluster.exec_within(machine, &["sh", "-c", script], COMMAND).await;
+        let said = match has_pods() {
+            true => cluster.docker("logs", &machine.replace("app01", "writers")).await,
+            false => cluster.exec_within(machine, &["sh", "-c", script], COMMAND).await,
+        };
         if let Err(error) = fs::write(directory.join(machine), said.text()) {
             println!("  no logs of {machine}: {error}");
         }

@@ -106,7 +106,7 @@ def rest(seed: int) -> list[Part]:
         ),
         *(
             Part(f"twins-{layout}", f"make twins LAYOUT={layout} SEED={seed}", 120)
-            for layout in ("pigsty", "vip-manager", "debian", "floating", "consul")
+            for layout in ("pigsty", "vip-manager", "debian", "floating", "consul", "kubernetes")
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
@@ -133,6 +133,7 @@ def rest(seed: int) -> list[Part]:
         Part("faults-patroni-sync", f"{patroni_faults} MODE=sync", 180),
         Part("faults-patroni-quorum", f"{patroni_faults} MODE=quorum", 180),
         Part("faults-consul", f"make faults SEED={seed} CLUSTER=consul ROUNDS=15"),
+        Part("faults-kubernetes", f"make faults SEED={seed} CLUSTER=kubernetes ROUNDS=15"),
         # Each of these takes a guard out of the program. They pass if the tests notice.
         Part("without-security", "make security BROKEN=guards"),
         Part("without-upgrade-guards", "make images && docker/upgrade-guards"),

@@ -21,10 +21,12 @@ from twins.machines import (
     primaries,
     run,
     sql,
+    with_pgcm,
     within,
 )
 
 STREAMS = "SELECT 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'"
 #: A standby that has not come back after this long gets a new copy.
 COPY_AFTER_S = 60
 #: The operator steps in after this long without a primary.
@@ -55,6 +57,10 @@ class Cluster:
             each(NODES, lambda it: run(it, "systemctl kill -s KILL pgbouncer; sleep 1"))
             each(NODES, lambda it: run(it, "systemctl restart pgbouncer"))
             eventually("standbys serve their readers", self.serves_readers, 60)
+        if self.layout.platform == "pods" and not self.has_pgcm:
+            # A Service does not end the readers' connections to a standby that was promoted,
+            # and sends none to a standby that has returned.
+            each(NODES, lambda it: sql(it, END_SESSIONS))
         self.failed, self.notes = [], []
 
     @property
@@ -64,7 +70,7 @@ class Cluster:
 
     def place(self, text: str) -> str:
         roles = {"primary": self.primary, "standby": self.standby, "third": self.third}
-        return text.format(floating=os.environ["FLOATING"], **roles)
+        return text.format(floating=os.environ.get("FLOATING"), **roles)
 
     def serves_readers(self) -> bool:
         query = "psql -XAt postgresql://app:app@{}:6432/app -c 'SELECT pg_is_in_recovery()'"
@@ -97,7 +103,8 @@ class Cluster:
         found: list[str] = []
 
         def is_whole() -> bool:
-            each(MACHINES, self.start)
+            if self.layout.platform == "machines":
+                each(MACHINES, self.start)
             found[:] = primaries()
             is_stuck = not found and time.monotonic() - begun > REVIVE_AFTER_S
             if is_stuck and NOBODY not in self.failed:
@@ -122,6 +129,7 @@ class Cluster:
 
     def problems(self, node: str) -> list[str]:
         """Returns those of `pgcm status`, except the one that this layout always has."""
-        status = ask(node, "pgcm status --output json || true") or '{"problems": ["no status"]}'
+        status = ask(with_pgcm(node), "pgcm status --output json || true")
+        status = status or '{"problems": ["no status"]}'
         usual = self.layout.usual_problem
         return [it for it in json.loads(status)["problems"] if not (usual and it.startswith(usual))]

@@ -28,11 +28,11 @@ class Layout:
     writers: dict[str, str]
     readers: dict[str, str]
     #: The machine of the PgBouncer that most writers use, written like that.
-    pooler: str
+    pooler: str = ""
     #: The file with the databases of each machine's PgBouncer.
-    databases: dict[str, str]
+    databases: dict[str, str] = field(default_factory=dict)
     #: The machine and the command that restart what leads to the primary.
-    front: tuple[str, str]
+    front: tuple[str, str] = ("", "")
     #: The machines with HAProxy.
     balancers: tuple[str, ...] = ()
     #: Services that each node must run, besides its cluster manager.
@@ -41,6 +41,8 @@ class Layout:
     usual_problem: str = ""
     #: The events that are named after etcd strike this.
     store: Store = ETCD
+    #: Or `pods`.
+    platform: str = "machines"
 
     @property
     def has_node_poolers(self) -> bool:
@@ -102,6 +104,12 @@ LAYOUTS = {
         store=CONSUL,
     ),
     "floating": STOCK,
+    "kubernetes": Layout(
+        Patroni("", "/settings/patroni.yml"),
+        writers={"PgBouncer": "their-writers"},
+        readers={"PgBouncer": "their-readers"},
+        platform="pods",
+    ),
 }
 
 
@@ -110,4 +118,7 @@ def of(name: str, side: str) -> Layout:
     if side == "own-agent":
         manager = Pacemaker("Postgresql", "msPostgresql", is_stock=False)
         return replace(STOCK, manager=manager, usual_problem="")
+    if (name, side) == ("kubernetes", "with"):
+        writers, readers = ({"PgBouncer": f"old-{it}"} for it in ("writers", "readers"))
+        return replace(LAYOUTS[name], writers=writers, readers=readers)
     return LAYOUTS[name]

@@ -14,6 +14,8 @@ NODES = ("pg01", "pg02", "pg03")
 MACHINES = (*NODES, "app01")
 SLOWNESS = int(os.environ.get("PGCM_SLOW") or 1)
 COMMAND_LIMIT_S = 150 * SLOWNESS
+#: In Kubernetes the nodes are its pods, and app01 is the machine on which all pods run.
+STATEFULSET = os.environ.get("PGCM_STATEFULSET")
 
 T = TypeVar("T")
 
@@ -24,6 +26,19 @@ class Failure(Exception):
 
 def container(machine: str) -> str:
     return f"{os.environ['PGCM_CLUSTER']}-{machine}"
+
+
+def entering(machine: str) -> list[str]:
+    """Returns the arguments of `docker exec` that come before a command."""
+    if not STATEFULSET:
+        return [container(machine)]
+    node = ["--env", "PGCM_STATEFULSET", container("kubernetes")]
+    return node if machine == "app01" else [*node, "pod", "exec", machine]
+
+
+def with_pgcm(node: str) -> str:
+    """Returns where the commands of pgcm run on a `node`."""
+    return f"{node}/pgcm" if STATEFULSET else node
 
 
 def attempt(*arguments: str, limit_s: float = COMMAND_LIMIT_S) -> subprocess.CompletedProcess[str]:
@@ -40,12 +55,12 @@ def docker(*arguments: str) -> str:
 
 def run(machine: str, script: str) -> str:
     """Runs a `script` that must succeed."""
-    return docker("exec", container(machine), "bash", "-ec", script)
+    return docker("exec", *entering(machine), "bash", "-ec", script)
 
 
 def ask(machine: str, script: str, limit_s: float = COMMAND_LIMIT_S) -> str | None:
     """Returns what the `script` prints, or None if it fails."""
-    ended = attempt("exec", container(machine), "bash", "-ec", script, limit_s=limit_s)
+    ended = attempt("exec", *entering(machine), "bash", "-ec", script, limit_s=limit_s)
     return ended.stdout.strip() if ended.returncode == 0 else None
 
 

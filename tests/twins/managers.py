@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Protocol
 
-from twins.machines import NODES, ask, eventually, primaries, run, sql, within
+from twins.machines import NODES, STATEFULSET, ask, eventually, primaries, run, sql, within
 
 
 class Manager(Protocol):
@@ -48,6 +48,8 @@ class Patroni:
         return f"{scope}; patronictl -c {self.file} {words}"
 
     def member(self, node: str) -> str:
+        if STATEFULSET:
+            return f"{STATEFULSET}-{NODES.index(node)}"
         return run(node, f"sed -n 's/^name: //p' {self.file} | tr -d '\"'")
 
     def switch_over(self, old: str, new: str) -> None:

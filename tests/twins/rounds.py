@@ -15,7 +15,7 @@ from pathlib import Path
 from twins.cluster import Cluster
 from twins.events import EVENTS
 from twins.layouts import Layout
-from twins.machines import COMMAND_LIMIT_S, Failure, ask, container, eventually, psql, run, within
+from twins.machines import COMMAND_LIMIT_S, Failure, ask, entering, eventually, psql, run, within
 from twins.verdict import Outcome, Seen
 
 #: These change nothing that clients notice until the primary moves.
@@ -29,12 +29,17 @@ BEFORE_A_MOVE = {
     "pgcm-without-store": "switchover",
     "pgcm-removed": "switchover",
     "pgcm-restarted": "nothing",
+    "agents-frozen": "switchover",
+    "agents-killed": "nothing",
+    "rights-removed": "switchover",
+    "store-deleted": "primary-deleted",
 }
 #: One of the first happens together with one of the second.
 PAIRS = (
     ("pgcm-stopped", "pgcm-without-store", "etcd-killed", "playbook-adds-database"),
     ("postgres-killed", "primary-loses-power", "primary-reboots", "manager-killed"),
 )
+POD_PAIRS = (("agents-frozen", "rights-removed"), ("primary-deleted", "pod-killed"))
 #: A hold must wait for a transfer, so only some rounds have them.
 TRANSFERS_SHARE = 0.3
 #: Clients have this long to recover before the event is mended, and again afterwards.
@@ -68,8 +73,10 @@ def plan(layout: Layout, seed: int) -> list[Round]:
     """Returns each event once and two pairs, in the order of the `seed`. pgcm is removed last."""
     chance = random.Random(seed)
     names = [it for it in EVENTS if layout.balancers or "haproxy" not in it]
+    names = [it for it in names if layout.platform in EVENTS[it].platforms]
+    pairs = PAIRS if layout.platform == "machines" else POD_PAIRS
     rounds = [(it, BEFORE_A_MOVE[it]) if it in BEFORE_A_MOVE else (it,) for it in names]
-    rounds += zip(chance.sample(PAIRS[0], 2), chance.sample(PAIRS[1], 2), strict=True)
+    rounds += zip(chance.sample(pairs[0], 2), chance.sample(pairs[1], 2), strict=True)
     chance.shuffle(rounds)
     rounds.sort(key=lambda events: "pgcm-removed" in events)
     return [Round(events, seed) for events in rounds]
@@ -86,7 +93,7 @@ class Clients:
         wishes = {"writers": urls(layout.writers), "readers": urls(layout.readers)}
         argument = json.dumps({**wishes, "transfers": has_transfers})
         self.process = subprocess.Popen(
-            ["docker", "exec", "-i", container("app01"), "python3", "-c", program, argument],
+            ["docker", "exec", "-i", *entering("app01"), "python3", "-c", program, argument],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -121,6 +128,9 @@ def reaches_standbys(cluster: Cluster, place: str) -> bool:
     url = f"postgresql://app:app@{cluster.place(place)}/app"
     query = "SELECT pg_postmaster_start_time() WHERE pg_is_in_recovery()"
     seen = ask("app01", f"for _ in 1 2 3; do psql -XAt {url} -c '{query}'; done", 10) or ""
+    if cluster.layout.platform == "pods":
+        # A pool uses one connection again.
+        return bool(seen)
     return len(set(seen.splitlines())) == (2 if cluster.layout.balancers else 1)
 
 
@@ -140,7 +150,7 @@ def play(cluster: Cluster, round_: Round) -> Outcome:
     # HAProxy needs some checks until a node that has returned gets readers.
     for place in cluster.layout.readers.values():
         eventually(f"{place} leads to each standby", partial(reaches_standbys, cluster, place))
-    if "postgres-killed" in round_.events:
+    if {"postgres-killed", "pod-postgres-killed"} & set(round_.events):
         cluster.layout.manager.until_it_looks(cluster.primary)
     clients = Clients(cluster, round_.has_transfers)
     try:

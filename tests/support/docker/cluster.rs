@@ -9,6 +9,8 @@ use std::{
 use pgcm_system::clock;
 use pgcm_testing::{equal, eventually, hang_limit};
 
+use super::pods::has_pods;
+
 pub(crate) const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
 pub(crate) const MACHINES: [&str; 4] = ["pg01", "pg02", "pg03", "app01"];
 
@@ -77,7 +79,7 @@ impl Cluster {
         let (name, exists) = (&cluster.name, !cluster.state("app01").await.is_empty());
         assert!(exists, "there is no cluster; run `PGCM_CLUSTER={name} ./start-cluster.sh up`");
         // An earlier test may have failed while a machine was off.
-        for machine in MACHINES {
+        for machine in MACHINES.into_iter().filter(|_| !has_pods()) {
             cluster.start(machine).await;
         }
         cluster.becomes_whole().await;
@@ -125,9 +127,15 @@ impl Cluster {
 
     /// Like [`Self::exec`], for whoever cannot wait: a value that is dropped while a test panics.
     pub(crate) fn exec_now(&self, machine: &str, command: &[&str]) -> Ended {
-        let mut args = vec!["exec".to_owned(), self.container(machine)];
-        args.extend(command.iter().map(|&word| word.to_owned()));
-        run_now("docker", args, command_limit())
+        let (program, args) = self.call("exec", machine, command);
+        run_now(program, args, command_limit())
+    }
+
+    /// The program and the arguments that do `verb` to `machine`.
+    fn call(&self, verb: &str, machine: &str, more: &[&str]) -> (&'static str, Vec<String>) {
+        let container = self.container(machine);
+        let (program, name) = if has_pods() { ("pod", machine) } else { ("docker", &*container) };
+        (program, [verb, name].iter().chain(more).map(|&word| word.to_owned()).collect())
     }
 
     /// Copies a file of the checkout into the container of `machine`.
@@ -144,9 +152,8 @@ impl Cluster {
         command: &[&str],
         limit: Duration,
     ) -> Ended {
-        let mut args = vec!["exec".to_owned(), self.container(machine)];
-        args.extend(command.iter().map(|&word| word.to_owned()));
-        run("docker", args, limit).await
+        let (program, args) = self.call("exec", machine, command);
+        run(program, args, limit).await
     }
 
     /// Ends `machine` as a loss of power does: the others hear nothing. Docker alone ends its processes while their
@@ -183,17 +190,24 @@ impl Cluster {
 
     /// Has Docker do `verb` to the container of `machine`.
     pub(crate) async fn docker(&self, verb: &str, machine: &str) -> Ended {
-        let args = vec![verb.to_owned(), self.container(machine)];
-        run("docker", args, command_limit()).await
+        let (program, args) = self.call(verb, machine, &[]);
+        run(program, args, command_limit()).await
     }
 
     /// What Docker calls the state of the container of `machine`: running, exited, paused ….
     pub(crate) async fn state(&self, machine: &str) -> String {
+        if has_pods() {
+            return self.docker("state", machine).await.stdout.trim().to_owned();
+        }
         self.inspect(machine, "{{.State.Status}}").await
     }
 
     /// How long the container of `machine` has been off; `None` while it is not.
     pub(crate) async fn off_for(&self, machine: &str) -> Option<Duration> {
+        if has_pods() {
+            // Kubernetes starts them.
+            return None;
+        }
         let said = self.inspect(machine, "{{.State.Status}} {{.State.FinishedAt}}").await;
         let since = humantime::parse_rfc3339(said.strip_prefix("exited ")?).ok()?;
         let since = since.duration_since(UNIX_EPOCH).ok()?;
@@ -212,6 +226,9 @@ impl Cluster {
 
     /// Address of `machine` on the cluster's network.
     pub(crate) async fn address(&self, machine: &str) -> String {
+        if has_pods() {
+            return self.docker("address", machine).await.stdout.trim().to_owned();
+        }
         self.inspect(
             machine,
             "{{range .NetworkSettings.Networks}}{{.IPAMConfig.IPv4Address}}{{end}}",
@@ -236,7 +253,7 @@ pub(crate) fn others(node: &str) -> Vec<&'static str> {
 }
 
 /// A command may wait for a hang to end, and must then have time to report it.
-fn command_limit() -> Duration {
+pub(super) fn command_limit() -> Duration {
     2 * hang_limit()
 }
 

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use pgcm_testing::{equal, eventually, eventually_within, hang_limit};
 use serde_json::Value;
 
-use super::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni};
+use super::{
+    cluster::{Cluster, MACHINES, NODES, RECOVERY, has_consul, has_patroni},
+    pods::{self, has_pods},
+};
 
 /// The exit code of a failover that a check has refused.
 pub(crate) const REFUSED: i32 = 4;
@@ -18,7 +21,7 @@ impl Cluster {
         eventually("etcd tells who is the primary", || async {
             let mut answers = Vec::new();
             for node in NODES {
-                let command = match super::cluster::has_consul() {
+                let command = match has_consul() || has_pods() {
                     true => ["pgcm", "store", "get", "/master"],
                     false => ["etcdctl", "get", "--print-value-only", "/postgres/master"],
                 };
@@ -152,6 +155,7 @@ impl Cluster {
     /// What `pgcm status` says, or why it says nothing.
     pub(crate) async fn status_if_any(&self) -> Result<Value, String> {
         let said = self.exec("app01", &["pgcm", "status", "--output", "json"]).await.result()?;
+        let said = pods::as_machines(said);
         serde_json::from_str(&said).map_err(|error| format!("{error}: {said}"))
     }
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from twins.cluster import Cluster
 
 Steps = Iterator[None]
+PODS = ("pods",)
+ANYWHERE = ("machines", "pods")
 #: How long a program stays frozen, or a resource used up.
 SHORT_S = 8
 #: Sets `$postmaster` and `$pg_ctl` for the Postgres that runs.
@@ -30,17 +32,18 @@ class Event:
     may_lose: bool
     #: It concerns only pgcm, so the twin does not play it.
     is_of_pgcm: bool
+    platforms: tuple[str, ...]
 
 
 EVENTS: dict[str, Event] = {}
 
 
 def event(
-    may_lose: bool = False, is_of_pgcm: bool = False
+    may_lose: bool = False, is_of_pgcm: bool = False, on: tuple[str, ...] = ("machines",)
 ) -> Callable[[Callable[[Cluster], Steps]], None]:
     def add(steps: Callable[[Cluster], Steps]) -> None:
         name = steps.__name__.replace("_", "-")
-        EVENTS[name] = Event(name, contextmanager(steps), may_lose, is_of_pgcm)
+        EVENTS[name] = Event(name, contextmanager(steps), may_lose, is_of_pgcm, on)
 
     return add
 
@@ -49,7 +52,7 @@ def signal(unit: str, name: str) -> str:
     return f"systemctl kill --kill-whom=main --signal={name} {unit}"
 
 
-@event()
+@event(on=ANYWHERE)
 def nothing(_: Cluster) -> Steps:
     time.sleep(SHORT_S)
     yield

@@ -6,7 +6,7 @@ import os
 import time
 
 from twins.cluster import Cluster
-from twins.events.catalogue import POSTGRES, SHORT_S, Steps, event, signal
+from twins.events.catalogue import ANYWHERE, POSTGRES, SHORT_S, Steps, event, signal
 from twins.machines import (
     MACHINES,
     NODES,
@@ -39,7 +39,7 @@ def postgres_frozen(c: Cluster) -> Steps:
     yield
 
 
-@event()
+@event(on=ANYWHERE)
 def postgres_restarted(c: Cluster) -> Steps:
     c.layout.manager.restart_postgres(c.primary)
     yield

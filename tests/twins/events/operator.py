@@ -5,20 +5,18 @@ from __future__ import annotations
 import time
 
 from twins.cluster import Cluster
-from twins.events.catalogue import POSTGRES, SHORT_S, Steps, event
-from twins.machines import (
-    run,
-)
+from twins.events.catalogue import ANYWHERE, POSTGRES, SHORT_S, Steps, event
+from twins.machines import run, with_pgcm
 
 
-@event()
+@event(on=ANYWHERE)
 def switchover(c: Cluster) -> Steps:
     c.layout.manager.switch_over(c.primary, c.standby)
     c.until_replaced()
     yield
 
 
-@event()
+@event(on=ANYWHERE)
 def two_switchovers(c: Cluster) -> Steps:
     c.layout.manager.switch_over(c.primary, c.standby)
     c.until_replaced()
@@ -26,11 +24,12 @@ def two_switchovers(c: Cluster) -> Steps:
     yield
 
 
-@event()
+@event(on=ANYWHERE)
 def planned_move(c: Cluster) -> Steps:
     """With the best tool that the cluster has."""
     if c.has_pgcm:
-        status = run(c.third, "pgcm failover > /root/failover.log 2>&1 && echo 0 || echo $?")
+        move = "pgcm failover > ${TMPDIR:-/root}/failover.log 2>&1 && echo 0 || echo $?"
+        status = run(with_pgcm(c.third), move)
         c.notes.append(f"pgcm failover ended with {status}")
     if not c.is_replaced():
         c.layout.manager.switch_over(c.primary, c.standby)
@@ -56,7 +55,7 @@ def promoted_by_hand(c: Cluster) -> Steps:
     yield
 
 
-@event()
+@event(on=ANYWHERE)
 def standby_restored(c: Cluster) -> Steps:
     c.layout.manager.copy_again(c.standby, c.primary)
     yield
