@@ -336,8 +336,8 @@ section! {
         /// How long pgcm looks for a moment at which all transactions end soon. Clients work meanwhile. Zero: one try at
         /// once, which may take `pause-timeout`.
         "drain-timeout" drain_timeout: Span = secs(120),
-        /// The longest time for which a try that fails holds clients. Zero: 500 ms, and at the end one try that may take
-        /// `pause-timeout`, if that could help.
+        /// The longest time for which a try that fails holds clients. Zero: 500 ms, or more if agents answer slowly, and at
+        /// the end one try that may take `pause-timeout`, if that could help.
         "drain-budget" drain_budget: Span = secs(0),
         /// Databases of PgBouncer whose session pools and replication clients pgcm may disconnect. It waits until they are
         /// idle. `"*"` stands for all.

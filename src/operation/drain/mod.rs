@@ -54,6 +54,12 @@ impl DrainOptions {
     fn wait(&self) -> Duration {
         self.budget() * 3 / 5
     }
+
+    /// The same after a try has failed. If a mere `poll` of all agents takes long, each short try would hold clients in vain.
+    fn wait_after_failure(&self, poll: Duration) -> Duration {
+        let needed = if self.budget.is_none() { 4 * poll } else { Duration::ZERO };
+        self.wait().max(needed.min(self.pause_timeout / 2))
+    }
 }
 
 /// What the drain does next: try to pause, keep watching clients, or give up.
@@ -73,6 +79,7 @@ pub struct Drain<'a> {
     began: Instant,
     planner: Planner,
     next_look: Instant,
+    look_took: Duration,
     /// The databases that the agents hold, and when they were last asked to.
     holding: (Vec<String>, Instant),
     /// Why the last try to pause has failed, with the agents that it waited for.
@@ -99,6 +106,7 @@ impl<'a> Drain<'a> {
             began: now,
             planner,
             next_look: now,
+            look_took: Duration::ZERO,
             holding: (Vec::new(), now),
             failure: None,
             held_first: BTreeSet::new(),
@@ -132,7 +140,11 @@ impl<'a> Drain<'a> {
     }
 
     fn try_of(&self, is_repeatable: bool) -> PauseTry {
-        self.planner.pause_try(&self.options, &self.held.on_nodes(), is_repeatable)
+        let mut this = self.planner.pause_try(&self.options, &self.held.on_nodes(), is_repeatable);
+        if is_repeatable && self.failure.is_some() {
+            this.timeout = self.options.wait_after_failure(self.look_took);
+        }
+        this
     }
 
     /// Polls client activity when that is due, and holds or resumes the databases that have only long transactions.
@@ -144,7 +156,8 @@ impl<'a> Drain<'a> {
         if self.options.has_short_wait_limit {
             clients.wait_limit = Some(Duration::ZERO);
         }
-        self.next_look = Instant::now() + POLL_INTERVAL.max(2 * asked.elapsed());
+        self.look_took = asked.elapsed();
+        self.next_look = Instant::now() + POLL_INTERVAL.max(2 * self.look_took);
         self.planner.see(self.began.elapsed(), clients);
 
         let (mut wanted, (before, renewed)) = (self.planner.jobs.held(), self.holding.clone());
@@ -276,5 +289,26 @@ impl<'a> Drain<'a> {
     pub fn cause(&self) -> Finding {
         let Planner { long, stuck, .. } = &self.planner;
         transactions::undrained(long, stuck, self.failure.as_deref(), self.options.timeout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_agents_get_longer_tries_unless_the_operator_has_set_a_budget() {
+        for (budget, expected_ms) in [(None, [300, 1600, 2500]), (Some(BUDGET), [300; 3])] {
+            let options = DrainOptions {
+                timeout: Duration::from_secs(120),
+                budget,
+                pause_timeout: Duration::from_secs(5),
+                insists: false,
+                disconnectable: Vec::new(),
+                has_short_wait_limit: false,
+            };
+            let wait = |ms| options.wait_after_failure(Duration::from_millis(ms)).as_millis();
+            assert_eq!([5, 400, 3000].map(wait), expected_ms);
+        }
     }
 }
