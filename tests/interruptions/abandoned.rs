@@ -18,7 +18,8 @@ async fn a_proxy_resumes_its_clients_at_the_new_primary_without_the_coordinator(
     // Proxies of the stage would not look at a pause this early, which would hide a coordinator that forgets them.
     let (place, file) = (stage.place("app01/proxy"), stage.path("app01-proxy"));
     stage.kill_agent(place);
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"30m\"", "\"25s\"")).unwrap();
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("pause-expiry = \"10m\"", ""))
+        .unwrap();
     stage.start_agent(place);
     stage.becomes_whole("before the failover").await;
     let (old, snare) = (stage.director.primary(), stage.director.hold());

@@ -160,7 +160,7 @@ impl Stage {
              poll-interval = \"500ms\"\n{of_proxy}\n\
              [api]\n{kind}-listen = \"127.0.0.1:{}\"\nregistration-ttl = \"30s\"\n{}\
              [web]\n{kind}-listen = \"\"\n\
-             [failover]\nresume-timeout = {limit:?}\npause-expiry = \"30m\"\n\
+             [failover]\nresume-timeout = {limit:?}\npause-expiry = \"10m\"\n\
              [log]\nformat = \"text\"\nlevel = \"info\"\n",
             node.map_or("127.0.0.1", |node| node.address),
             agent.wire.url(),

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A pause is long after this part of `failover.pause-expiry`. Most end before, and cost the store nothing.
-const LONG_PAUSE_DIVISOR: u32 = 10;
+const LONG_PAUSE_DIVISOR: u32 = 5;
 /// Interval between two reads of the failover lock in a long pause. All proxies do that at once.
 const INTERVAL: Duration = Duration::from_secs(1);
 
