@@ -27,7 +27,7 @@ install_their_hook() {
 # Adds pgcm to that StatefulSet, as the chart says.
 add_pgcm_to_theirs() {
   install_for_theirs --set existing.socketPath=/sockets,existing.socketVolume=sockets
-  kubectl delete deployments --selector pooler
+  [ -z "$(kubectl get deployments --selector pooler --output name)" ] || kubectl scale deployments --selector pooler --replicas 0
   kubectl get configmap old-patch --output 'jsonpath={.data.patch}' | kubectl patch statefulset theirs --patch-file /dev/stdin
   install_their_hook
 }

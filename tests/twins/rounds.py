@@ -14,6 +14,7 @@ from pathlib import Path
 
 from twins.cluster import Cluster
 from twins.events import EVENTS
+from twins.events.pods import uninstall_chart
 from twins.layouts import Layout
 from twins.machines import COMMAND_LIMIT_S, Failure, ask, entering, eventually, psql, run, within
 from twins.verdict import Outcome, Seen
@@ -135,6 +136,8 @@ def reaches_standbys(cluster: Cluster, place: str) -> bool:
 
 
 def play(cluster: Cluster, round_: Round) -> Outcome:
+    if cluster.layout.platform == "pods" and "pgcm-removed" in round_.events:
+        uninstall_chart(cluster)
     cluster.begin_round()
     # After a gap in the network, Postgres may not know that a client with a lock has left.
     tables = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity

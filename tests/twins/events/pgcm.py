@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 from twins.cluster import Cluster
-from twins.events.catalogue import Steps, event, signal
+from twins.events.catalogue import ANYWHERE, Steps, event, signal
 from twins.machines import (
     MACHINES,
     each,
@@ -66,10 +66,11 @@ def pgcm_without_store(c: Cluster) -> Steps:
     on_daemons(c, lambda units: f"sed -i 's/:2378/:{port}/g' {file}; systemctl restart {units}")
 
 
-@event(is_of_pgcm=True)
+@event(is_of_pgcm=True, on=ANYWHERE)
 def pgcm_removed(c: Cluster) -> Steps:
+    """In Kubernetes that has happened before the round: see `uninstall_chart`."""
     for machine in reversed(MACHINES):
-        if c.pgcm_units(machine):
+        if c.has_pgcm and c.pgcm_units(machine):
             run(machine, "pgcm leave --yes")
     c.has_pgcm = False
     yield

@@ -6,6 +6,7 @@ import time
 
 from twins.cluster import Cluster
 from twins.events.catalogue import PODS, SHORT_S, Steps, event
+from twins.layouts import LAYOUTS
 from twins.machines import NODES, STATEFULSET, run
 
 AGENTS = " ".join((*NODES, "old-writers", "old-readers"))
@@ -13,6 +14,12 @@ AGENTS = " ".join((*NODES, "old-writers", "old-readers"))
 
 def on_node(script: str) -> None:
     run("app01", script)
+
+
+def uninstall_chart(c: Cluster) -> None:
+    """Its poolers go, so clients must use their own again. The sidecars and the hook stay."""
+    on_node("helm uninstall old; kubectl scale deployments --selector pooler --replicas 1")
+    c.layout, c.has_pgcm = LAYOUTS["kubernetes"], False
 
 
 def roll_out(what: str) -> None:
@@ -76,6 +83,70 @@ def pooler_killed(_: Cluster) -> Steps:
 @event(on=PODS)
 def api_server_frozen(_: Cluster) -> Steps:
     on_node(f"component kube-apiserver STOP; sleep {SHORT_S}; component kube-apiserver CONT")
+    yield
+
+
+@event(may_lose=True, on=PODS)
+def pod_backend_killed(c: Cluster) -> Steps:
+    on_node(f"pod signal {c.primary} KILL backend")
+    yield
+
+
+@event(may_lose=True, on=PODS)
+def pod_postgres_frozen(c: Cluster) -> Steps:
+    on_node(f"pod signal {c.primary} STOP postgres; sleep {SHORT_S}; pod mend {c.primary}")
+    yield
+
+
+@event(may_lose=True, on=PODS)
+def pod_manager_killed(c: Cluster) -> Steps:
+    """Its container ends, and Postgres with it."""
+    on_node(f"pod signal {c.primary} KILL patroni")
+    yield
+
+
+@event(on=PODS)
+def pod_without_api_server(c: Cluster) -> Steps:
+    on_node(f"pod drop {c.primary} api")
+    c.until_replaced()
+    yield
+    on_node(f"pod mend {c.primary}")
+
+
+@event(on=PODS)
+def standby_pod_killed(c: Cluster) -> Steps:
+    on_node(f"pod kill {c.standby}; sleep {SHORT_S}; pod mend {c.standby}")
+    yield
+
+
+@event(on=PODS)
+def standby_pod_cut_off(c: Cluster) -> Steps:
+    on_node(f"pod drop {c.standby} replication; sleep {SHORT_S}; pod mend {c.standby}")
+    yield
+
+
+@event(may_lose=True, on=PODS)
+def all_pods_deleted(_: Cluster) -> Steps:
+    on_node(f"kubectl delete pods --selector cluster-name={STATEFULSET}")
+    yield
+
+
+@event(on=PODS)
+def pooler_frozen(_: Cluster) -> Steps:
+    on_node(f"pod signal writers STOP pgbouncer; sleep {SHORT_S}; pod mend writers")
+    yield
+
+
+@event(on=PODS)
+def pooler_cut_off(_: Cluster) -> Steps:
+    on_node(f"pod drop writers incoming; sleep {SHORT_S}; pod mend writers")
+    yield
+
+
+@event(on=PODS)
+def pooler_replaced(c: Cluster) -> Steps:
+    roll_out(f"deployment/{c.layout.writers['PgBouncer']}")
+    on_node("while kubectl get pods | grep -q Terminating; do sleep 1; done")
     yield
 
 
