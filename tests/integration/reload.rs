@@ -43,7 +43,7 @@ async fn a_prepared_statement_goes_on_at_the_new_primary() {
         let (old, new) = (format!("port={}", one.port), format!("port={}", two.port));
         let text = fs::read_to_string(&pgbouncer.file).expect("readable").replace(&old, &new);
         fs::write(&pgbouncer.file, text).expect("writable");
-        let followed = follow(&mut processes, Expected::new(), Change::Files).await.remove(0);
+        let followed = follow(&mut processes, Expected::default(), Change::Files).await.remove(0);
         followed.expect("it follows");
         session.resume().await.expect("resumed");
     };
@@ -69,7 +69,7 @@ async fn a_database_moves_only_when_its_login_has_ended() {
         sleep(Duration::from_millis(300)).await;
         copy_bidirectional(&mut login, &mut server).await
     });
-    follow(&mut processes, Expected::new(), Change::Files).await.remove(0).expect("it follows");
+    follow(&mut processes, Expected::default(), Change::Files).await.remove(0).expect("it follows");
     let client = client.await.expect("ended").expect("a client");
     client.simple_query("SELECT 1").await.expect("an answer");
     let log = pgbouncer.log();

@@ -71,7 +71,7 @@ async fn a_slow_login_after_a_pause_is_no_error_and_its_wait_is_reported() {
 
     // A RELOAD would bring back the value of the file.
     let mut processes = vec![Process::new(pauser.consoles()[0].clone())];
-    follow(&mut processes, Expected::new(), Change::Primary).await.remove(0).unwrap();
+    follow(&mut processes, Expected::default(), Change::Primary).await.remove(0).unwrap();
     sleep(OWN + Duration::from_secs(1)).await;
     let late = tokio::spawn(async move { value(&late, "SELECT 2").await });
     clients_wait(&pgbouncer, 2).await;

@@ -4,11 +4,13 @@
 
 pub mod activity;
 pub mod book;
+mod error;
 pub mod expiry;
 mod named;
 mod overrides;
 pub mod recover;
 mod rush;
+mod status;
 
 use std::{
     path::PathBuf,
@@ -22,13 +24,13 @@ use std::{
 
 use futures_util::future::maybe_done;
 use parking_lot::{Mutex, MutexGuard};
-use pgcm_system::{error::chain, files::FileError, span::millis};
+use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 
+pub use self::{error::PauseError, status::PauseStatus};
 use crate::{
     agent::{
-        fencing::StaleToken,
         gate::SharedGate,
         pause::book::{Claim, PauseBook},
     },
@@ -72,72 +74,6 @@ pub struct Try {
     pub round: u32,
     /// Databases whose session pools and replication clients may keep their connections. `*` stands for all.
     pub disconnectable: Vec<String>,
-}
-
-/// The state and counters of a [`Pauser`], for metrics.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PauseStatus {
-    /// A pause was requested, and no check has shown since that traffic flows.
-    pub paused: bool,
-    /// When the current pause began.
-    pub paused_at: Option<Instant>,
-    /// How long the previous pause lasted, until a check showed that traffic flows.
-    pub last: Option<Duration>,
-    /// The attempt that owns the pause.
-    pub attempt: Option<String>,
-    /// The databases that pgcm holds one by one, with `PAUSE <db>`.
-    pub databases: Vec<String>,
-    /// When the first held database is overdue: its hold has expired, and a resume has had its time.
-    pub overdue_at: Option<Instant>,
-    /// Whether some databases are held because the primary is gone.
-    pub in_outage: bool,
-    /// How often databases began to be held because the primary was gone.
-    pub outages: u64,
-    /// The attempt whose try to pause has begun with single databases.
-    pub draining: Option<String>,
-    /// Clients are held, or their pools are opening again at a primary.
-    pub is_rush: bool,
-    /// Pauses that were confirmed.
-    pub pauses: u64,
-    /// Pauses that failed. Traffic was resumed.
-    pub failures: u64,
-    /// Pauses that were ended by their expiry.
-    pub expiries: u64,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum PauseError {
-    #[error("refused")]
-    Stale(#[source] StaleToken),
-    #[error("open transactions did not end within the limit{}; traffic flows again", listed(.blockers))]
-    Busy { blockers: Vec<Blocker> },
-    #[error("PgBouncer is paused on behalf of attempt {attempt}")]
-    Taken { attempt: String },
-    #[error("a resume arrived before the pause was complete; traffic flows")]
-    Superseded,
-    #[error("the pause arrived after the resume of its own attempt {attempt}; nothing was touched")]
-    Ended { attempt: String },
-    #[error("the pause limits are invalid: {reason}")]
-    Limits { reason: &'static str },
-    #[error("the PgBouncer at {socket} refused; traffic flows")]
-    Console { socket: PathBuf, source: ConsoleError },
-    #[error(
-        "the PgBouncer at {socket} may still hold its clients; pgcm keeps trying to resume it; \
-         to do it manually, run RESUME on its admin console"
-    )]
-    Stuck { socket: PathBuf, source: ConsoleError },
-    #[error("cannot record which databases are held, so none is")]
-    Unrecorded(#[source] Option<FileError>),
-    #[error("the pause was cancelled, because the agent is stopping")]
-    Stopping,
-    #[error("this agent is stopping and accepts no new pause; nothing was touched")]
-    Closing,
-}
-
-/// The transactions that block the pause, after a colon. Empty if none is known.
-fn listed(blockers: &[Blocker]) -> String {
-    let names = Vec::from_iter(blockers.iter().map(Blocker::to_string));
-    if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) }
 }
 
 /// Pauses and resumes every PgBouncer of this machine. Cheap to clone.

@@ -19,7 +19,6 @@ pub mod lost;
 mod mistakes;
 pub mod outage;
 mod ports;
-mod postponement;
 pub mod reload;
 pub mod render;
 pub mod render_check;
@@ -371,15 +370,13 @@ impl Proxy {
         let known = files.iter().filter_map(|(first, files)| {
             Some((first.clone(), self.render_check.databases(files.as_ref()?).cloned()))
         });
-        let expected: Expected = known.collect();
-        if !expected.values().all(|known| matches!(known.as_deref(), Some(Ok(_)))) {
+        let expected = Expected { databases: known.collect(), primary: self.address() };
+        if !expected.databases.values().all(|known| matches!(known.as_deref(), Some(Ok(_)))) {
             self.render_check.test_first(&files.values().flatten().collect::<Vec<_>>());
         }
-        let untested = |first: &PathBuf| matches!(expected.get(first), Some(None));
+        let untested = |first: &PathBuf| matches!(expected.databases.get(first), Some(None));
         let tested: BTreeSet<PathBuf> =
             files.into_keys().filter(|first| !untested(first)).collect();
-        let primary = self.address();
-        self.processes.iter_mut().for_each(|it| it.primary = primary);
         let answers = reload::follow(&mut self.processes, expected, change).await;
         self.now.address = self.address();
         self.now.reloads = self.processes.iter().map(Process::reloads).sum();

@@ -1,5 +1,8 @@
 //! Makes every PgBouncer process follow its files, and verifies it.
 
+mod open_logins;
+mod postponement;
+
 use std::{
     collections::{HashMap, HashSet},
     net::IpAddr,
@@ -13,10 +16,7 @@ use futures_util::future::join_all;
 use crate::{
     agent::{
         pause::Pauser,
-        proxy::{
-            postponement::{Effect, Postponement},
-            render_check::Databases,
-        },
+        proxy::{reload::postponement::Postponement, render_check::Databases},
     },
     pgbouncer::{
         Console, ConsoleError, Session,
@@ -44,9 +44,14 @@ pub enum ReloadError {
     Differs { socket: PathBuf, reason: String },
 }
 
-/// The databases that each PgBouncer must show, by the file that it was started with. `None` while the files are being
-/// tested. Files that cannot be tested are missing.
-pub type Expected = HashMap<PathBuf, Option<Databases>>;
+/// What the rendered files say.
+#[derive(Default)]
+pub struct Expected {
+    /// The databases that each PgBouncer must show, by the file that it was started with. `None` while the files are
+    /// being tested. Files that cannot be tested are missing.
+    pub databases: HashMap<PathBuf, Option<Databases>>,
+    pub primary: Option<IpAddr>,
+}
 
 /// What has changed in the files that PgBouncer reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,8 +82,6 @@ pub struct Process {
     has_primary: bool,
     /// Whether a RELOAD may wait for open logins. Not in a loop that ends as soon as PgBouncer follows.
     pub(super) may_postpone: bool,
-    /// The primary that the files were rendered for.
-    pub(super) primary: Option<IpAddr>,
     /// The wait of the RELOAD for the `pending` change, once that has begun.
     postponement: Option<Postponement>,
     /// Whether this PgBouncer was sent a RELOAD since its start, and did not refuse the last one.
@@ -106,7 +109,6 @@ impl Process {
             pending: Change::Nothing,
             has_primary: false,
             may_postpone: true,
-            primary: None,
             postponement: None,
             reloaded: false,
             not_before: None,
@@ -220,7 +222,7 @@ impl Process {
         session: &Session,
         expected: &Expected,
     ) -> Result<Warning, ReloadError> {
-        let tested = self.file.as_ref().and_then(|file| expected.get(file));
+        let tested = self.file.as_ref().and_then(|file| expected.databases.get(file));
         let files = FileState::of(tested);
         let mut shown = None;
         if !self.must_load(&files) {
@@ -232,7 +234,8 @@ impl Process {
             shown = Some(databases);
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
-            if !self.spare_logins(session, &files).await.map_err(|source| self.failed(source))? {
+            let is_due = self.spare_logins(session, &files, expected.primary).await;
+            if !is_due.map_err(|source| self.failed(source))? {
                 return Ok(self.warning.clone());
             }
             self.reload(session).await.map_err(|source| self.failed(source))?;
@@ -251,66 +254,6 @@ impl Process {
         self.has_primary |= files.can_load();
         self.warning = self.old_database(&files, &shown);
         Ok(self.warning.clone())
-    }
-
-    /// Before a RELOAD: gives the databases that the `files` move a moment to finish their logins, or else lets their pools try
-    /// the next one soon. Returns whether the RELOAD is to be sent now.
-    async fn spare_logins(
-        &mut self,
-        session: &Session,
-        files: &FileState<'_>,
-    ) -> Result<bool, ConsoleError> {
-        // Clients may be waiting for a new primary, and logins to the old one are of no use.
-        let mut may_end_one = self.pending == Change::Primary;
-        let holds = |it: &Pauser| {
-            let status = it.status().borrow().clone();
-            status.paused || status.in_outage
-        };
-        if may_end_one && self.pauser.as_ref().is_some_and(|it| !holds(it)) {
-            // Readers have gone on during the move, and their logins to standbys succeed.
-            session.await_logins_briefly().await?;
-        }
-        if !may_end_one {
-            let effect = match files {
-                FileState::Good(wanted) => {
-                    Effect::of(wanted, &session.databases().await?, self.primary)
-                }
-                _ => Effect::default(),
-            };
-            if self.postpones(session, &effect).await? {
-                return Ok(false);
-            }
-            let is_known = self.has_primary && matches!(files, FileState::Good(_));
-            may_end_one = !session
-                .await_logins(|it| !is_known || effect.moving.contains(&it.database))
-                .await?;
-            if self.postpones(session, &effect).await? {
-                return Ok(false);
-            }
-        }
-        may_end_one |= self.postponement.take().is_some_and(|it| it.has_logins());
-        if let Some(pauser) = self.pauser.as_ref().filter(|_| may_end_one) {
-            // The RELOAD is needed also if this fails.
-            let _ = pauser.before_ending_login(session).await;
-        }
-        Ok(true)
-    }
-
-    /// Whether a RELOAD with this `effect` waits for the logins of other databases.
-    async fn postpones(
-        &mut self,
-        session: &Session,
-        effect: &Effect,
-    ) -> Result<bool, ConsoleError> {
-        if !self.has_primary || !self.may_postpone {
-            self.postponement = None;
-            return Ok(false);
-        }
-        let (requests, now) = (session.requests().await?, Instant::now());
-        Ok(self
-            .postponement
-            .get_or_insert_with(|| Postponement::new(now))
-            .goes_on(effect, requests, now))
     }
 
     /// Whether PgBouncer needs a RELOAD, and may get one with these `files`.
