@@ -45,6 +45,11 @@ impl LockDeadline {
         self.safe_until.saturating_duration_since(now)
     }
 
+    /// Whether the manager must have been asked by `then`, so that its silence is certain at the deadline.
+    pub fn needs_answer(&self, then: Instant) -> bool {
+        self.remaining(then) <= MIN_SILENCE
+    }
+
     /// Notes evidence that commits are safe until then.
     pub fn extend(&mut self, safe_until: Instant) {
         self.safe_until = self.safe_until.max(safe_until);

@@ -106,6 +106,12 @@ impl Outages {
                 fence.is_cut_off = probe::is_silent(known.server).await;
             }
             if fence.is_none() {
+                // A cluster manager that exits accepts no connection. If proxies filled its short queue, the request of
+                // its successor would be dropped, and the promotion would come a second later.
+                if self.pauser.status().borrow().paused && evidence.can_wait(Instant::now()) {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
                 self.gather(&known, &mut evidence).await;
                 memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
             } else if self.is_vouched_for(&known).await {
@@ -239,6 +245,11 @@ impl Evidence {
         Self { deadline, answered: Some(now), has_reached_manager: true, ..Self::default() }
     }
 
+    /// Whether a check can be left out, and a fence would still begin in time.
+    fn can_wait(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|it| !it.needs_answer(now + 2 * POLL_INTERVAL))
+    }
+
     /// Whether to test again that the cluster manager can be reached. Until it has answered, nobody fences its primary,
     /// so the test is repeated soon: the first one follows a promotion, when all proxies ask and the manager is busy.
     fn is_reach_test_due(&self, now: Instant) -> bool {
@@ -306,6 +317,18 @@ mod tests {
         // supervise ends while it waits for the deadline.
         assert!(is_fenced(&[both, (14, Some(3), None), neither(15), neither(17)]));
         assert!(!is_fenced(&[both, (30, Some(0), Some(false)), (60, Some(0), Some(false))]));
+    }
+
+    #[test]
+    fn checks_that_are_left_out_delay_no_fence() {
+        let (begun, mut evidence) = (Instant::now(), Evidence::default());
+        assert!(!evidence.can_wait(begun));
+        evidence.note(begun, None, Some(true), Duration::from_secs(7));
+        let due = (1..=7).filter(|it| !evidence.can_wait(begun + Duration::from_secs(*it)));
+        let mut polls = vec![(0, None, Some(true))];
+        polls.extend(due.map(|at| (at, None, Some(false))));
+        assert_eq!(polls[1].0, 3);
+        assert!(is_fenced(&polls));
     }
 
     #[test]
