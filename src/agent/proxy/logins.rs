@@ -280,9 +280,7 @@ impl<'a> Clients<'a> {
         if is_guess {
             let database = placement.example().to_owned();
             let guess = |user: &String| Login { database: database.clone(), user: user.clone() };
-            // PgBouncer always lists the user of its console. Postgres would log each try as a failed login.
-            let is_likely = |user: &&String| *user != CONSOLE_USER || self.users.len() == 1;
-            logins.extend(self.users.iter().filter(is_likely).take(MOST).map(guess));
+            logins.extend(likely_clients(&self.users).take(MOST).map(guess));
         }
         let own = logins.len();
         // A wrong guess would itself be remembered as a failed login.
@@ -303,5 +301,40 @@ impl<'a> Clients<'a> {
             }
             _ => None,
         }))
+    }
+}
+
+/// PgBouncer always lists the user of its console among its `users`. Postgres would log each try as a failed login.
+fn likely_clients(users: &[String]) -> impl Iterator<Item = &String> {
+    users.iter().filter(|user| *user != CONSOLE_USER || users.len() == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_of_the_console_is_tried_only_for_lack_of_another() {
+        let users = [CONSOLE_USER, "app"].map(str::to_owned);
+        assert_eq!(Vec::from_iter(likely_clients(&users)), ["app"]);
+        assert_eq!(Vec::from_iter(likely_clients(&users[..1])), [CONSOLE_USER]);
+    }
+
+    #[test]
+    fn the_refusal_of_a_former_primary_says_nothing_about_its_successor() {
+        let reasons = [("pg01".to_owned(), "it is down".to_owned())].into();
+        let refused = Refused { primary: "pg01".to_owned(), reasons, ..Refused::default() };
+        for (node, is_refused) in [("pg01", true), ("pg02", false)] {
+            let files = Files::of("/ini".as_ref(), &[("/ini".into(), String::new())].into())
+                .expect("rendered");
+            let primary = Destination {
+                node: node.to_owned(),
+                address: [10, 0, 0, 1].into(),
+                port: None,
+                files,
+            };
+            let now = Destinations { nodes: vec![primary], ..Destinations::default() };
+            assert_eq!(refused.by_primary(&now).is_some(), is_refused);
+        }
     }
 }
