@@ -66,9 +66,12 @@ impl Destination {
 
     /// Whether a `database` of the PgBouncer on the machine `own` leads to this Postgres.
     fn serves(&self, database: &Entry<'_>, own: &str) -> bool {
-        let hosts = database.option("host").unwrap_or_default();
-        self.port.is_some_and(|it| database.port() == Some(it))
-            && Backend::new(&hosts).seen_from(own).is_at(Some(&self.node), Some(self.address))
+        self.is_among(&database.option("host").unwrap_or_default(), database.port(), own)
+    }
+
+    fn is_among(&self, hosts: &str, port: Option<u16>, own: &str) -> bool {
+        self.port.is_some_and(|it| port == Some(it))
+            && Backend::new(hosts).seen_from(own).is_at(Some(&self.node), Some(self.address))
     }
 }
 
@@ -94,8 +97,12 @@ impl Destinations {
         let Some((primary, standbys)) = self.nodes.split_first() else { return false };
         let mut databases = files.entries();
         databases.retain(|it| it.is_database());
-        let is_at_standby =
-            |it| !primary.serves(it, own) && standbys.iter().any(|node| node.serves(it, own));
+        let is_at_standby = |it: &Entry<'_>| {
+            let is_standby =
+                |host: &str| standbys.iter().any(|node| node.is_among(host, it.port(), own));
+            !primary.serves(it, own)
+                && it.option("host").unwrap_or_default().split(',').all(is_standby)
+        };
         files.unreadable().is_none() && !databases.is_empty() && databases.iter().all(is_at_standby)
     }
 
@@ -227,6 +234,7 @@ mod tests {
         for (databases, expected) in [
             ("* = host=10.0.0.2,10.0.0.3", true),
             ("* = host=10.0.0.2,10.0.0.1", false),
+            ("* = host=10.0.0.2,floating.example.com", false),
             ("reports = host=pg02\napp = host=pg01", false),
             ("* = host=pg02 port=6432", false),
             ("", false),

@@ -26,7 +26,7 @@ pub(super) struct Effect {
     pub(super) moving: HashSet<String>,
     /// Whether each server of those still has a database afterwards.
     keeps_servers: bool,
-    /// The primary, and the servers that stay in use. Any other may be dead.
+    /// The primary, and the servers to which databases move. Any other may be dead.
     working: HashSet<IpAddr>,
 }
 
@@ -39,8 +39,8 @@ impl Effect {
         let moving = Vec::from_iter(misplaced(wanted, shown).map(|(it, _)| it));
         let kept: HashSet<_> = wanted.iter().flat_map(servers).collect();
         let keeps_servers = moving.iter().copied().flat_map(servers).all(|it| kept.contains(&it));
-        let working =
-            kept.iter().filter_map(|(host, _)| host.parse().ok()).chain(primary).collect();
+        let targets = misplaced(wanted, shown).filter_map(|(_, target)| target).flat_map(servers);
+        let working = targets.filter_map(|(host, _)| host.parse().ok()).chain(primary).collect();
         Self { moving: moving.iter().map(|it| it.name.clone()).collect(), keeps_servers, working }
     }
 }
@@ -152,6 +152,15 @@ mod tests {
         for effect in [from_primary, readers_move("10.0.0.1", "10.0.0.1,c")] {
             assert_eq!(sent_at(&effect, ("reports", false), |at| (at < 4).then_some(at)), Some(4));
         }
+    }
+
+    #[test]
+    fn a_fixed_entry_does_not_vouch_for_a_standby_that_readers_leave() {
+        let [mut wanted, mut shown] = ["b", "10.0.0.1,b"].map(|it| databases("reports", it));
+        for all in [&mut wanted, &mut shown] {
+            all[0].host = Some("10.0.0.1".to_owned());
+        }
+        assert_eq!(sent_at(&Effect::of(&wanted, &shown, None), ("reports", true), Some), Some(0));
     }
 
     #[test]
