@@ -165,7 +165,11 @@ impl<'a> Drain<'a> {
         if before.iter().any(|it| !wanted.contains(it)) {
             self.held.give_up(self.run, &wanted).await?;
         }
-        if is_due && !wanted.is_empty() && self.held.hold(self.run, &wanted).await.is_err() {
+        // The hold must outlast a try, which takes longer with slow agents.
+        let longer = self.options.wait_after_failure(self.look_took) - self.options.wait()
+            + 2 * self.look_took;
+        if is_due && !wanted.is_empty() && self.held.hold(self.run, &wanted, longer).await.is_err()
+        {
             self.planner.jobs.let_go(self.began.elapsed());
             wanted.clear();
             self.held.give_up(self.run, &wanted).await?;

@@ -36,13 +36,14 @@ const PREPARED_FOR: Duration = Duration::from_secs(15);
 /// Limit for asking a proxy again whether its clients are at standbys. The moment to pause must not pass meanwhile.
 const READERS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Takes those of the `spared` agents in whose readers may have come to the primary since the checks.
+/// Takes those of the `spared` agents in whose readers have come to the primary since the checks.
 async fn mind_readers(held: &HeldClients, spared: &mut Vec<Arc<Agent>>) {
     let answers = join_all(spared.iter().map(|it| it.peer.health(READERS_LIMIT))).await;
     for (agent, answer) in std::mem::take(spared).into_iter().zip(answers) {
         match answer {
-            Ok(health) if health.only_readers => spared.push(agent),
-            _ => held.add(&[agent]),
+            Ok(health) if !health.only_readers => held.add(&[agent]),
+            // If a late answer counted, one long report there could cost all writers their pause.
+            _ => spared.push(agent),
         }
     }
 }

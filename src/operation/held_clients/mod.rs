@@ -248,12 +248,18 @@ impl HeldClients {
         self.pause_tiers(run, &[Tier::Postgres], this, until).await
     }
 
-    /// Holds the `databases` for [`HOLD_LEASE`], and does not wait for their transactions.
-    pub async fn hold(&self, run: &Run, databases: &[String]) -> Result<(), StepError> {
+    /// Holds the `databases` for [`HOLD_LEASE`] and this much `longer`, and does not wait for their transactions.
+    pub async fn hold(
+        &self,
+        run: &Run,
+        databases: &[String],
+        longer: Duration,
+    ) -> Result<(), StepError> {
         let calls = self.taking_part().map(|paused| {
             paused.asked.lock().holds_databases = true;
-            let (peer, request) =
+            let (peer, mut request) =
                 (&paused.agent.peer, self.hold_request(run.claim(), databases, Duration::ZERO));
+            request.expiry_ms += millis(longer);
             self.or_leave_out(run, peer, peer.hold(request, HOLD_LEASE / 2))
         });
         let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
