@@ -29,10 +29,12 @@ impl Joining {
                 wait = INTERVAL;
                 let Some(claim) = self.pauser.claim() else { continue };
                 if let Some(view) = self.result_of(&claim).await.filter(|_| self.is_held(&claim)) {
-                    warn!(self.log, "the move is over, but its coordinator has not resumed these clients; they continue";
+                    warn!(self.log, "the move is over, but its coordinator has not resumed these clients; resuming them";
                         "event" => "pause.abandoned", "attempt" => &claim.attempt);
                     let address = view.primary.address.to_string();
                     self.follow_and_resume(&claim, &view.system_identifier, Some(&address)).await;
+                    // That fails once a newer failover has begun. Its resume or the expiry ends the pause then.
+                    wait = Duration::MAX;
                 }
             }
         }

@@ -83,7 +83,7 @@ impl Finder {
             }
             // Most planned failovers are over before the second time.
             if std::mem::replace(&mut was_silent, is_silent) && is_silent {
-                let is_planned = gate.lock().current_failover().is_some()
+                let is_planned = gate.lock().current_failover().is_some_and(|token| token > 0)
                     && confirmed.elapsed() < MANAGERS_SPARED;
                 match self.ask_with(&view, view.leader_lock.as_ref().filter(|_| !is_planned)).await
                 {

@@ -28,6 +28,7 @@ const OTHER_LIMIT: Duration = Duration::from_millis(1500);
 const LAST_ANSWER: Duration = Duration::from_secs(6);
 
 pub(super) struct Exiting {
+    pub is_leader: bool,
     /// The API of another member, which answers.
     pub delegate: String,
     /// For how long the stop may wait.
@@ -45,7 +46,11 @@ impl PatroniManager {
 
     async fn confirm_exit(&self) -> Option<Exiting> {
         if timeout(BRIEF, self.postgres.in_recovery()).await.ok()?.ok()? {
-            return Some(Exiting { delegate: self.ask_others().await?.0, limit: LONGEST });
+            return Some(Exiting {
+                delegate: self.ask_others().await?.0,
+                limit: LONGEST,
+                is_leader: false,
+            });
         }
         self.polled
             .borrow()
@@ -58,8 +63,11 @@ impl PatroniManager {
         // Without a successor, clients would wait in vain.
         let has_successor =
             cluster.members.iter().any(|it| it.name != self.node && unfit(it).is_none());
-        (has_successor && leaders(&cluster) == [self.node.as_str()])
-            .then_some(Exiting { delegate, limit: left()?.min(LONGEST) })
+        (has_successor && leaders(&cluster) == [self.node.as_str()]).then_some(Exiting {
+            delegate,
+            limit: left()?.min(LONGEST),
+            is_leader: true,
+        })
     }
 
     /// The API of the first other member that answers, and what it reads in the store.

@@ -89,9 +89,10 @@ impl Hook {
                     self.manager.regain_standby(self.log.clone());
                 };
                 interceptor.intercept(Box::pin(stop), LONGEST).await;
-            } else if let Some(Exiting { delegate, limit }) = exiting {
+            } else if let Some(Exiting { delegate, limit, is_leader }) = exiting {
                 let _delegated = self.manager.api.delegate(delegate);
-                *self.manager.stops_by.lock() = Some(Instant::now().into_std() + limit);
+                *self.manager.stops_by.lock() =
+                    is_leader.then(|| Instant::now().into_std() + limit);
                 caller.hold_for(limit);
                 interceptor
                     .intercept(Box::pin(async move { self.stop(&caller).await }), limit)
