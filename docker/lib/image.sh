@@ -32,7 +32,9 @@ debootstrap_image() {
     || { tail -n 5 "$work_dir/debootstrap.log" >&2; fail "debootstrap could not create Debian $debian"; }
   # Debian's own images for containers have no documentation either. Docker handles each file several times.
   printf 'path-exclude %s/*\n' /usr/share/{doc,info,locale,man} | as_root tee "$tree/etc/dpkg/dpkg.cfg.d/playground" > /dev/null
-  as_root find "$tree"/usr/share/{doc,info,locale,man} -mindepth 1 -delete
+  as_root find "$tree"/usr/share/{doc,info,locale,man} "$tree/var/cache/apt/archives" -mindepth 1 -not -name partial -delete
+  # Nor do they wait for the disk after each package.
+  echo force-unsafe-io | as_root tee --append "$tree/etc/dpkg/dpkg.cfg.d/playground" > /dev/null
   # The package index of Debian testing expires after a week. An outdated mirror is good enough here.
   echo 'Acquire::Check-Valid-Until "false";' | as_root tee "$tree/etc/apt/apt.conf.d/99playground" > /dev/null
   as_root tar -C "$tree" -c . | docker import - "pgcm-base:$debian" > /dev/null

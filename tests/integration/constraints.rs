@@ -251,6 +251,10 @@ async fn options_of_the_resource_that_do_harm_later_are_named() {
     let away = quiet.replace("id=\"nodes-3\">", standby);
     let agent = "provider=\"pgcm\" type=\"pgsql\">";
     let notify = "<meta_attributes id=\"m\"><nvpair id=\"n\" name=\"notify\" value=\"true\"/></meta_attributes>";
+    let mut of_harmless = Vec::new();
+    for harmless in [CIB, &quiet, &away] {
+        of_harmless.extend(all_findings(harmless, true).await);
+    }
     for (cib, check, severity, words) in [
         (quiet.replace("\"5432\"", "\"5433\""), "maintenance", Refuse, "restarts Postgres on all"),
         (CIB.replace("passfile=", "password="), "resource-options", Warn, "contains a password"),
@@ -283,10 +287,7 @@ async fn options_of_the_resource_that_do_harm_later_are_named() {
         };
         let found = all_findings(&cib, true).await;
         assert!(found.iter().any(fits), "{words}: {found:?}");
-        for harmless in [CIB, &quiet, &away] {
-            let found = all_findings(harmless, true).await;
-            assert!(!found.iter().any(fits), "{words}: {found:?}");
-        }
+        assert!(!of_harmless.iter().any(fits), "{words}: {of_harmless:?}");
     }
 }
 
