@@ -70,7 +70,7 @@ class Side:
     def judge(self, round_: Round) -> int:
         """Returns the number of faults. Chance can cause one, so its round is played again."""
         faults = self.show(round_)
-        if faults and self.cluster.has_pgcm:
+        if faults and (self.cluster.has_pgcm or self.cluster.layout.platform == "pods"):
             # Rounds take the same time, so the repeat would meet periodic checks in the same phase.
             time.sleep(random.uniform(0, LONGEST_PERIOD_S))
             faults = confirmed(faults, self.show(round_, ".again"))

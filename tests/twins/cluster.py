@@ -50,7 +50,9 @@ class Cluster:
 
     def begin_round(self) -> None:
         self.primary = self.make_whole()
-        self.standby, self.third = (it for it in NODES if it != self.primary)
+        others = [it for it in NODES if it != self.primary]
+        self.standby = self.layout.manager.successor(self.primary, others[0])
+        (self.third,) = (it for it in others if it != self.standby)
         # The writers of the last round must not count for the readers of this one.
         if self.layout.has_node_poolers and not within(25, self.serves_readers):
             # A machine that has died leaves connections behind.

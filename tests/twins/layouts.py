@@ -93,7 +93,7 @@ LAYOUTS = {
         balancers=("app01",),
     ),
     "consul": Layout(
-        Patroni("patroni", "/etc/patroni/config.yml"),
+        Patroni("patroni", "/etc/patroni/config.yml", is_synchronous=True),
         writers={"PgBouncer": OWN},
         readers={"HAProxy": "127.0.0.1:5001"},
         pooler="app01",

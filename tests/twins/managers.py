@@ -18,6 +18,9 @@ class Manager(Protocol):
     def heart(self) -> str:
         """The service without which the other nodes give this one up."""
 
+    def successor(self, primary: str, wanted: str) -> str:
+        """Returns the `wanted` standby, unless a switchover can only go to another."""
+
     def switch_over(self, old: str, new: str) -> None: ...
     def restart_postgres(self, node: str) -> None: ...
     def pause(self, node: str, is_paused: bool) -> None: ...
@@ -37,6 +40,7 @@ class Manager(Protocol):
 class Patroni:
     unit: str
     file: str
+    is_synchronous: bool = False
 
     @property
     def heart(self) -> str:
@@ -51,6 +55,21 @@ class Patroni:
         if STATEFULSET:
             return f"{STATEFULSET}-{NODES.index(node)}"
         return run(node, f"sed -n 's/^name: //p' {self.file} | tr -d '\"'")
+
+    def members(self, asked: str) -> list[dict[str, str]]:
+        return list(json.loads(ask(asked, self.control("list --format json"), 20) or "[]"))
+
+    def successor(self, primary: str, wanted: str) -> str:
+        if not self.is_synchronous:
+            return wanted
+        names: list[str] = []
+
+        def is_chosen() -> bool:
+            names.extend(it["Member"] for it in self.members(primary) if "Sync" in it["Role"])
+            return bool(names)
+
+        eventually("Patroni has a synchronous standby", is_chosen)
+        return next(it for it in NODES if self.member(it) in names)
 
     def switch_over(self, old: str, new: str) -> None:
         ask(new, self.control(f"switchover --force --candidate {self.member(new)}"))
@@ -74,7 +93,7 @@ class Patroni:
         pass
 
     def is_settled(self, primary: str) -> bool:
-        members = json.loads(ask(primary, self.control("list --format json"), 20) or "[]")
+        members = self.members(primary)
         return sorted(it["State"] for it in members) == ["running", "streaming", "streaming"]
 
     def until_it_looks(self, node: str) -> None:
@@ -90,6 +109,9 @@ class Pacemaker:
     is_stock: bool
     unit: str = "pacemaker"
     heart: str = "corosync"
+
+    def successor(self, primary: str, wanted: str) -> str:
+        return wanted
 
     def nodes_with(self, status: str, asked: str) -> list[str]:
         """Returns the nodes whose data has that `status` for the agent."""

@@ -136,7 +136,7 @@ def reaches_standbys(cluster: Cluster, place: str) -> bool:
 
 
 def play(cluster: Cluster, round_: Round) -> Outcome:
-    if cluster.layout.platform == "pods" and "pgcm-removed" in round_.events:
+    if cluster.layout.platform == "pods" and "pgcm-removed" in round_.events and cluster.has_pgcm:
         uninstall_chart(cluster)
     cluster.begin_round()
     # After a gap in the network, Postgres may not know that a client with a lock has left.

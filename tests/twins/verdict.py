@@ -70,7 +70,7 @@ class Announced:
 ANNOUNCED = (
     Announced("clients that come here to read use the primary", lambda _, it: it.what == "reads"),
     Announced(
-        "stop the primary if its Patroni ever falls silent",
+        "saves commits, but clients can wait longer for the next primary",
         lambda name, it: (
             it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name)
         ),
