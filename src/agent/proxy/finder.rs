@@ -67,9 +67,12 @@ impl Finder {
 
     /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
     pub async fn run(self, link: Link, gate: SharedGate) {
-        let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
+        // This proxy may replace one that has missed a move, so it begins at once, and one silence is enough.
+        let (mut was_silent, mut confirmed, mut asked) = (true, Instant::now(), None);
+        let _ = link.followed.subscribe().wait_for(Option::is_some).await;
+        let mut wait = Duration::ZERO;
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(std::mem::replace(&mut wait, POLL_INTERVAL)).await;
             let Some(view) = link.followed.borrow().clone() else { continue };
             let is_silent = !self.is_confirmed(&view).await;
             let is_supervised = *link.is_supervised.borrow();
@@ -142,12 +145,19 @@ impl Finder {
 
     /// Asks the primary of the `view`, and the other nodes unless it is the primary still.
     pub async fn ask(&self, view: &ClusterView) -> Answer {
+        if self.is_confirmed(view).await {
+            return Answer::Unchanged;
+        }
         self.ask_with(view, view.leader_lock.as_ref()).await
     }
 
-    /// The same, but only the cluster managers of this `lock` are asked.
+    /// The same once the primary's supervise has been silent. Only the cluster managers of this `lock` are asked.
     async fn ask_with(&self, view: &ClusterView, lock: Option<&LeaderLock>) -> Answer {
-        if self.timelines(view, lock, &view.primary).await.iter().any(Option::is_some) {
+        if self
+            .ask_manager(lock, &view.primary)
+            .await
+            .is_some_and(|it| it.system_identifier == view.system_identifier)
+        {
             return Answer::Unchanged;
         }
         let others = view.others().map(|(name, address)| async move {
@@ -168,10 +178,18 @@ impl Finder {
         lock: Option<&LeaderLock>,
         node: &Primary,
     ) -> [Option<u32>; 2] {
-        let of_manager = async { self.managers.written_timeline(lock?, &node.name).await };
+        let of_manager = self.ask_manager(lock, node);
         <[_; 2]>::from(tokio::join!(self.ask_supervise(view, node), of_manager)).map(|answer| {
             answer.filter(|it| it.system_identifier == view.system_identifier).map(|it| it.timeline)
         })
+    }
+
+    async fn ask_manager(
+        &self,
+        lock: Option<&LeaderLock>,
+        node: &Primary,
+    ) -> Option<WrittenTimeline> {
+        self.managers.written_timeline(lock?, &node.name).await
     }
 
     /// The timeline and system identifier of `node`, if its supervise says that it is the primary.
