@@ -133,6 +133,9 @@ pub struct Own {
     /// Nobody has the leader lock, or the store has not answered.
     #[serde(deserialize_with = "if_readable")]
     pub cluster_unlocked: bool,
+    /// The leader has lost the store, and has told this member that it stays.
+    #[serde(deserialize_with = "if_readable")]
+    pub failsafe_mode_is_active: bool,
     /// When the store last answered, in seconds since 1970.
     pub dcs_last_seen: Value,
     /// Maintenance mode, as this member knows it.

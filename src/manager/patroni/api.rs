@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use crate::{
     http_client::{self, HttpClientError, TlsFiles},
     manager::patroni::{
         answers::{BeforePgcm, Cluster, Dynamic, NEVER_DUE, Own},
+        election::{ElectionGuard, is_candidate},
         running,
         turn::Turn,
         values::integer,
@@ -52,6 +53,8 @@ pub enum PatroniError {
     Hangs,
     #[error("Patroni is ending, and no longer answers")]
     Exits,
+    #[error("Patroni does not reach its store; the primary stays because of failsafe_mode")]
+    WithoutStore,
     #[error("Patroni {found} does not know before_stop; it came with version 3.0.3")]
     TooOld { found: String },
     #[error("Patroni refused {request} with status {status}: {}", words(*.status, .answer))]
@@ -97,6 +100,7 @@ pub struct Api {
     /// See [`Self::delegate`].
     delegate: Mutex<Weak<String>>,
     turn_of_delegate: Turn,
+    pub(super) election: Option<ElectionGuard>,
 }
 
 impl Api {
@@ -136,6 +140,7 @@ impl Api {
             turn: Turn::default(),
             delegate: Mutex::default(),
             turn_of_delegate: Turn::default(),
+            election: None,
         })
     }
 
@@ -155,7 +160,25 @@ impl Api {
     }
 
     pub async fn cluster(&self) -> Result<Cluster, PatroniError> {
-        self.read("/cluster", self.limit).await
+        let request = self.prepare(Method::GET, "/cluster", None);
+        let Some(guard) = &self.election else {
+            return parse("/cluster", &self.in_turn(request, self.limit).await?);
+        };
+        let (asked, url) = (Instant::now(), request.url.clone());
+        let status = (url != self.url || !guard.is_leader())
+            .then(|| self.prepare_get(&format!("{url}/patroni")));
+        // In one turn, so that no time passes between the two.
+        let both = async move {
+            if let Some(status) = status {
+                let member: Own = parse("/patroni", &status.send(LONGEST).await?)?;
+                if is_candidate(&member) {
+                    return Ok(Err(member));
+                }
+            }
+            parse("/cluster", &request.send(LONGEST).await?).map(Ok)
+        };
+        let answer = self.in_turn_at(&url, both, self.limit).await?;
+        answer.inspect(|it| guard.note(asked, it)).or_else(|it| guard.answer_for(&it))
     }
 
     /// Whether this Patroni answers now, and its main loop has run within the last `ttl`.
@@ -219,8 +242,12 @@ impl Api {
 
     /// Asks another member.
     pub(super) async fn get(&self, url: &str, limit: Duration) -> Result<String, PatroniError> {
+        self.prepare_get(url).send(limit).await
+    }
+
+    fn prepare_get(&self, url: &str) -> Prepared {
         let (name, request) = (format!("GET {url}"), self.client.get(url));
-        Prepared { name, request, url: url.to_owned(), is_in_vain: false }.send(limit).await
+        Prepared { name, request, url: url.to_owned(), is_in_vain: false }
     }
 
     pub async fn dynamic(&self) -> Result<Dynamic, PatroniError> {
@@ -364,8 +391,18 @@ impl Api {
     }
 
     async fn in_turn(&self, request: Prepared, limit: Duration) -> Result<String, PatroniError> {
-        let turn = if request.url == self.url { &self.turn } else { &self.turn_of_delegate };
-        let answer = turn.take(limit, request.send(LONGEST.max(limit))).await;
+        self.in_turn_at(&request.url.clone(), request.send(LONGEST.max(limit)), limit).await
+    }
+
+    /// Sends `requests` when the member at `url` has answered all earlier ones.
+    async fn in_turn_at<T: Send + 'static>(
+        &self,
+        url: &str,
+        requests: impl Future<Output = Result<T, PatroniError>> + Send + 'static,
+        limit: Duration,
+    ) -> Result<T, PatroniError> {
+        let turn = if url == self.url { &self.turn } else { &self.turn_of_delegate };
+        let answer = turn.take(limit, requests).await;
         answer.unwrap_or_else(|| Err(PatroniError::Late { url: self.url.clone(), limit }))
     }
 

@@ -15,6 +15,7 @@ use crate::manager::patroni::{
     PatroniManager,
     answers::Cluster,
     api::{BRIEF, PatroniError},
+    election::is_candidate,
     leader_lock::{page, safe_after_heartbeat},
     members::leaders,
     obstacles::unfit,
@@ -71,7 +72,7 @@ impl PatroniManager {
     }
 
     /// The API of the first other member that answers, and what it reads in the store.
-    async fn ask_others(&self) -> Option<(String, Cluster)> {
+    pub(super) async fn ask_others(&self) -> Option<(String, Cluster)> {
         let mut urls = self.polled.borrow().clone()?.lock?.urls;
         let own = urls.remove(&self.node)?;
         let mut answers =
@@ -93,6 +94,11 @@ impl PatroniManager {
         let is_as_safe =
             |url: &reqwest::Url| url.scheme() == "https" || self.api.url().starts_with("http:");
         let url = page(&api_url, "/cluster").filter(is_as_safe)?;
+        if self.api.election.is_some()
+            && is_candidate(&self.api.other(&api_url, OTHER_LIMIT).await.ok()?)
+        {
+            return None;
+        }
         let cluster =
             serde_json::from_str(&self.api.get(url.as_str(), OTHER_LIMIT).await.ok()?).ok()?;
         Some((url.origin().ascii_serialization(), cluster))

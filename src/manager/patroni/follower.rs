@@ -17,7 +17,7 @@ use crate::{
         patroni::{
             PatroniManager,
             answers::{Cluster, Member},
-            members::cascades,
+            members::{cascades, leaders},
         },
     },
     model::{Attempt, MASTER},
@@ -50,7 +50,11 @@ async fn follow(manager: &PatroniManager, context: &TaskContext) -> Result<(), M
     if !holder?.as_ref().is_some_and(Attempt::moves_the_primary) {
         return Ok(());
     }
-    let cluster = cluster?;
+    let mut cluster = cluster?;
+    if leaders(&cluster).is_empty() {
+        // In Kubernetes, the sleeping Patroni must not be made to read its store.
+        cluster = manager.ask_others().await.map_or(cluster, |(_, it)| it);
+    }
     let Some((leader, port)) = leader_of(&cluster, &manager.node) else { return Ok(()) };
     // The zero is the difference that Patroni finds. Most versions ignore the password file while the standby streams.
     let port = format!("0{port}");

@@ -4,6 +4,7 @@ pub mod answers;
 pub mod api;
 mod asynchronous;
 mod capabilities;
+mod election;
 mod exiting;
 mod follower;
 pub mod hook;

@@ -10,7 +10,8 @@ use crate::{
     manager::{
         ClusterManager, ManagerError,
         patroni::{
-            PatroniManager, api::Api, hook_setting, obstacles::patronictl, request::request_file,
+            PatroniManager, api::Api, election, hook_setting, obstacles::patronictl,
+            request::request_file,
         },
         profile::{Advice, Profile},
         setup::Setup,
@@ -104,8 +105,10 @@ impl Profile for Patroni {
         node: &str,
         postgres: Arc<Postgres>,
     ) -> Result<Arc<dyn ClusterManager>, ManagerError> {
-        let (api, port) = (Arc::new(Api::new(&config.patroni)?), config.postgres.port);
-        let mut manager = PatroniManager::new(node.into(), api, postgres, request_file(node, port));
+        let (mut api, port) = (Api::new(&config.patroni)?, config.postgres.port);
+        api.election = election::is_in_pod().then(|| election::ElectionGuard::new(node));
+        let mut manager =
+            PatroniManager::new(node.into(), api.into(), postgres, request_file(node, port));
         manager.socket = config.postgres.host.is_empty().then(|| socket_of(port));
         Ok(Arc::new(manager))
     }

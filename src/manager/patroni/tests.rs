@@ -1,4 +1,5 @@
 mod client;
+mod election;
 mod members;
 mod requests;
 mod stops;
