@@ -7,7 +7,7 @@ import time
 from twins.cluster import Cluster
 from twins.events.catalogue import PODS, SHORT_S, Steps, event
 from twins.layouts import LAYOUTS
-from twins.machines import NODES, STATEFULSET, run
+from twins.machines import NODES, STATEFULSET, run, sql
 
 AGENTS = " ".join((*NODES, "old-writers", "old-readers"))
 
@@ -115,7 +115,10 @@ def pod_without_api_server(c: Cluster) -> Steps:
 
 @event(on=PODS)
 def standby_pod_killed(c: Cluster) -> Steps:
-    on_node(f"pod kill {c.standby}; sleep {SHORT_S}; pod mend {c.standby}")
+    """That with more readers, because a Service may have sent nearly all to the other."""
+    readers = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'"
+    busy = max(c.standby, c.third, key=lambda it: int(sql(it, readers) or 0))
+    on_node(f"pod kill {busy}; sleep {SHORT_S}; pod mend {busy}")
     yield
 
 
