@@ -72,8 +72,10 @@ boot_machine() {
   mapfile -t arguments < <(systemd_arguments)
   for host in "${nodes[@]}"; do flags+=(--add-host "$host:$(address "$host")"); done
   if is_slow_to_start_programs; then first=/usr/local/lib/playground/init-in-memory; fi
+  make_usr "pgcm-node:$debian" "$(container "$1")-usr"
+  flags+=(--volume "$(container "$1")-usr:/usr")
   docker run --detach --name "$(container "$1")" --hostname "$1" --label "$label" --stop-signal SIGRTMIN+3 \
-    --network "$network" --ip "$(address "$1")" --volume /etc --volume /root --volume /usr --volume /var "${flags[@]}" \
+    --network "$network" --ip "$(address "$1")" --volume /etc --volume /root --volume /var "${flags[@]}" \
     "pgcm-node:$debian" sh -c 'rm /etc/tmpfiles.d/playground.conf && rm -r /etc/systemd/system/*.service.d; exec "$@"' sh \
     "$first" "${arguments[@]}" > /dev/null
   eventually in_node "$1" systemctl is-active multi-user.target

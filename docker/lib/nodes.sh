@@ -1,6 +1,8 @@
 # The network and the four containers of one cluster. Each has a label, and the script never touches anything without
 # this label.
 # shellcheck shell=bash
+# shellcheck source=docker/lib/usr.sh
+. "${BASH_SOURCE[0]%/*}/usr.sh"
 
 # More options for the network.
 network_options=()
@@ -147,17 +149,11 @@ remove_disks() {
   done
 }
 
-# With fuse-overlayfs each process start goes through a file system in user space, and Pacemaker's tools take twice as
-# long.
-is_slow_to_start_programs() { [ "$(docker info --format '{{.Driver}}' 2> /dev/null)" = fuse-overlayfs ]; }
-
-# In that case all nodes share one volume with /usr of the image. With PGCM_OWN_USR each gets a copy instead, so that they
-# can have different packages.
+# Where programs start slowly, all nodes share one volume with /usr of the image. With PGCM_OWN_USR each gets a copy
+# instead, so that they can have different packages.
 share_usr() {
   if [ -n "${PGCM_OWN_USR:-}" ] || ! is_slow_to_start_programs; then return; fi
-  docker volume create --label "$label" "$usr_volume" > /dev/null
-  # Docker copies the image's files into an empty volume.
-  docker run --rm --volume "$usr_volume:/usr" --entrypoint true "$image"
+  make_usr "$image" "$usr_volume"
 }
 
 usr_is_shared() { docker volume inspect "$usr_volume" > /dev/null 2>&1; }
