@@ -15,7 +15,7 @@ use crate::manager::patroni::{
     PatroniManager,
     answers::Cluster,
     api::{BRIEF, PatroniError},
-    election::is_candidate,
+    election::candidate,
     leader_lock::{page, safe_after_heartbeat},
     members::leaders,
     obstacles::unfit,
@@ -95,7 +95,7 @@ impl PatroniManager {
             |url: &reqwest::Url| url.scheme() == "https" || self.api.url().starts_with("http:");
         let url = page(&api_url, "/cluster").filter(is_as_safe)?;
         if self.api.election.is_some()
-            && is_candidate(&self.api.other(&api_url, OTHER_LIMIT).await.ok()?)
+            && candidate(|| self.api.other(&api_url, OTHER_LIMIT)).await.ok()?.is_some()
         {
             return None;
         }

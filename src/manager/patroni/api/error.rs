@@ -16,7 +16,7 @@ pub enum PatroniError {
     #[error("Patroni's API does not answer at {url}{}", remedy(.source))]
     Silent { url: String, source: reqwest::Error },
     #[error(
-        "Patroni's API does not answer at {url} within {limit:?}; it waits if its store is down"
+        "Patroni's API does not answer at {url} within {limit:?}; it waits if its store is down, or if Postgres hangs"
     )]
     Late { url: String, limit: Duration },
     #[error("pgcm does not understand Patroni's answer to GET {path}")]
@@ -25,7 +25,7 @@ pub enum PatroniError {
     Hangs,
     #[error("Patroni is ending, and no longer answers")]
     Exits,
-    #[error("Patroni does not reach its store; the primary stays because of failsafe_mode")]
+    #[error("Patroni does not reach its store; the reason is in the log of Patroni on this node")]
     WithoutStore,
     #[error("Patroni {found} does not know before_stop; it came with version 3.0.3")]
     TooOld { found: String },

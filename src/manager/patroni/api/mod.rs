@@ -19,7 +19,7 @@ use crate::{
     http_client::{self, TlsFiles},
     manager::patroni::{
         answers::{BeforePgcm, Cluster, Dynamic, NEVER_DUE, Own},
-        election::{ElectionGuard, is_candidate},
+        election::{self, ElectionGuard},
         running,
         turn::Turn,
         values::integer,
@@ -106,25 +106,28 @@ impl Api {
     }
 
     pub async fn cluster(&self) -> Result<Cluster, PatroniError> {
-        let request = self.prepare(Method::GET, "/cluster", None);
-        let Some(guard) = &self.election else {
-            return parse("/cluster", &self.in_turn(request, self.limit).await?);
+        let Some(guard) = &self.election else { return self.read("/cluster", self.limit).await };
+        if let Some(candidate) = self.candidate().await? {
+            return guard.answer_for(&candidate);
+        }
+        let asked = Instant::now();
+        self.read("/cluster", self.limit).await.inspect(|it| guard.note(asked, it))
+    }
+
+    /// The member that gets requests about the whole cluster, if it must not read its store now.
+    async fn candidate(&self) -> Result<Option<Own>, PatroniError> {
+        let Some(guard) = &self.election else { return Ok(None) };
+        let delegate = self.delegate.lock().upgrade();
+        let (url, turn) = match delegate.as_deref() {
+            Some(url) => (url, &self.turn_of_delegate),
+            None if guard.is_leader() => return Ok(None),
+            None => (&self.url, &guard.turn),
         };
-        let (asked, url) = (Instant::now(), request.url.clone());
-        let status = (url != self.url || !guard.is_leader())
-            .then(|| self.prepare_get(&format!("{url}/patroni")));
-        // In one turn, so that no time passes between the two.
-        let both = async move {
-            if let Some(status) = status {
-                let member: Own = parse("/patroni", &status.send(LONGEST).await?)?;
-                if is_candidate(&member) {
-                    return Ok(Err(member));
-                }
-            }
-            parse("/cluster", &request.send(LONGEST).await?).map(Ok)
-        };
-        let answer = self.in_turn_at(&url, both, self.limit).await?;
-        answer.inspect(|it| guard.note(asked, it)).or_else(|it| guard.answer_for(&it))
+        election::candidate(|| async move {
+            let request = self.prepare_get(&format!("{url}/patroni"));
+            parse("/patroni", &self.in_this_turn(turn, request, self.limit).await?)
+        })
+        .await
     }
 
     /// Whether this Patroni answers now, and its main loop has run within the last `ttl`.
@@ -219,8 +222,11 @@ impl Api {
     /// Makes the member look at the cluster now instead of after up to `loop_wait`. Changes nothing.
     ///
     /// Patroni does so after each change of its configuration, also if nothing is different. The key does not exist,
-    /// and null removes a key.
+    /// and null removes a key. A candidate in an [`election`] is left alone.
     pub async fn wake(&self) -> Result<(), PatroniError> {
+        if self.candidate().await?.is_some() {
+            return Ok(());
+        }
         self.configure(&json!({"pgcm-wake": null})).await
     }
 
@@ -337,18 +343,17 @@ impl Api {
     }
 
     async fn in_turn(&self, request: Prepared, limit: Duration) -> Result<String, PatroniError> {
-        self.in_turn_at(&request.url.clone(), request.send(LONGEST.max(limit)), limit).await
+        let turn = if request.url == self.url { &self.turn } else { &self.turn_of_delegate };
+        self.in_this_turn(turn, request, limit).await
     }
 
-    /// Sends `requests` when the member at `url` has answered all earlier ones.
-    async fn in_turn_at<T: Send + 'static>(
+    async fn in_this_turn(
         &self,
-        url: &str,
-        requests: impl Future<Output = Result<T, PatroniError>> + Send + 'static,
+        turn: &Turn,
+        request: Prepared,
         limit: Duration,
-    ) -> Result<T, PatroniError> {
-        let turn = if url == self.url { &self.turn } else { &self.turn_of_delegate };
-        let answer = turn.take(limit, requests).await;
+    ) -> Result<String, PatroniError> {
+        let answer = turn.take(limit, request.send(LONGEST.max(limit))).await;
         answer.unwrap_or_else(|| Err(PatroniError::Late { url: self.url.clone(), limit }))
     }
 

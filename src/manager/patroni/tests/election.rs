@@ -28,6 +28,9 @@ async fn a_candidate_is_never_made_to_read_its_store() {
             (reads.swap(0, Ordering::SeqCst), leaders(&cluster).len(), cluster.members.len());
         assert_eq!(seen, (expected, expected, 2), "{role} {state} {is_unlocked}");
     }
-    *status.lock() = json!({"cluster_unlocked": true, "failsafe_mode_is_active": true});
-    assert!(matches!(api.cluster().await, Err(PatroniError::WithoutStore)));
+    for (key, value) in [("failsafe_mode_is_active", json!(true)), ("dcs_last_seen", json!(1))] {
+        *status.lock() = json!({"cluster_unlocked": true, key: value});
+        assert!(matches!(api.cluster().await, Err(PatroniError::WithoutStore)), "{key}");
+    }
+    api.wake().await.expect("nothing is sent, so nothing is refused");
 }
