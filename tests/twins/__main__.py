@@ -63,6 +63,9 @@ class Side:
         said, faults = (self.results / f"{self.name}.said").read_text(), []
         for worse in compare(twin, own, round_.may_lose):
             is_known = is_announced(round_.name, worse, said)
+            if worse.what == "reads" and self.cluster.layout.platform == "pods":
+                # The chart says so only of the time without supervise.
+                is_known = is_known and round_ != round_.twin
             faults += [] if is_known else [worse]
             print(f"    {'announced' if is_known else 'worse'}: {worse.words}", flush=True)
         return faults

@@ -75,12 +75,6 @@ ANNOUNCED = (
             it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name)
         ),
     ),
-    Announced(
-        "no supervise can publish that, readers use the new primary",
-        lambda name, it: (
-            it.what == "reads" and name.startswith(("agents-frozen", "rights-removed"))
-        ),
-    ),
     # In the twin, such a reader gets an error, and then reaches a standby.
     Announced(
         "instead of getting errors, readers too",
