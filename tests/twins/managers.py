@@ -72,6 +72,7 @@ class Patroni:
         return next(it for it in NODES if self.member(it) in names)
 
     def switch_over(self, old: str, new: str) -> None:
+        new = self.successor(old, new)
         ask(new, self.control(f"switchover --force --candidate {self.member(new)}"))
 
     def restart_postgres(self, node: str) -> None:

@@ -20,7 +20,7 @@ def switchover(c: Cluster) -> Steps:
 def two_switchovers(c: Cluster) -> Steps:
     c.layout.manager.switch_over(c.primary, c.standby)
     c.until_replaced()
-    c.layout.manager.switch_over(c.standby, c.layout.manager.successor(c.standby, c.third))
+    c.layout.manager.switch_over(c.standby, c.third)
     yield
 
 
