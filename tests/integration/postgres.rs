@@ -201,6 +201,38 @@ async fn a_promotion_that_sleeps_after_a_reload_is_woken() {
 }
 
 #[tokio::test]
+async fn a_standby_is_woken_to_connect_again_unless_that_would_load_an_edit() {
+    let primary = start_postgres().await;
+    let standby = start_standby(&primary, "pg02").await;
+    let (asked, client) = (postgres(&standby), connect(standby.port, "postgres").await.unwrap());
+    reconfigure(&client, &["wal_retrieve_retry_interval = '1h'", "primary_slot_name = later"])
+        .await;
+    let sleeps = async || {
+        let sql = "SELECT concat(wait_event) FROM pg_stat_activity WHERE backend_type = 'startup'";
+        value(&client, sql).await == "RecoveryRetrieveRetryInterval"
+    };
+    // The end of a walreceiver can wake it once more.
+    eventually("it stays asleep", async || {
+        let before = sleeps().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        before && sleeps().await
+    })
+    .await;
+    let slot = "SELECT pg_create_physical_replication_slot('later')";
+    connect(primary.port, "postgres").await.unwrap().batch_execute(slot).await.unwrap();
+    let file = asked.data_directory().await.unwrap().unwrap().join("pg_hba.conf");
+    let edited_at = |time| std::fs::File::open(&file).unwrap().set_modified(time).unwrap();
+    edited_at(file.metadata().unwrap().modified().unwrap() + Duration::from_secs(3600));
+    asked.retry_upstream().await.unwrap();
+    // Waiting for something not to happen.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(sleeps().await);
+    edited_at(std::time::UNIX_EPOCH);
+    asked.retry_upstream().await.unwrap();
+    eventually("it streams", async || asked.lost_upstream().await.unwrap().is_none()).await;
+}
+
+#[tokio::test]
 async fn the_control_file_shows_when_the_shutdown_checkpoint_is_written() {
     let server = start_postgres().await;
     let asked = postgres(&server);

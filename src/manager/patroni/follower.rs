@@ -20,10 +20,10 @@ use crate::{
             members::{cascades, leaders},
         },
     },
-    model::{Attempt, MASTER},
+    model::{Attempt, CLUSTER},
 };
 
-/// Acts each time that another primary is published. Ends at the stop.
+/// Acts each time that the primary publishes something. Ends at the stop.
 pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
     let wake = Notify::new();
     let each_time = async {
@@ -37,7 +37,7 @@ pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
     };
     tokio::select! {
         () = context.stop.cancelled() => {}
-        _ = context.store.wake_on_change(MASTER, &wake, &context.log) => {}
+        _ = context.store.wake_on_change(CLUSTER, &wake, &context.log) => {}
         () = each_time => {}
     }
 }
@@ -56,9 +56,16 @@ async fn follow(manager: &PatroniManager, context: &TaskContext) -> Result<(), M
         cluster = manager.ask_others().await.map_or(cluster, |(_, it)| it);
     }
     let Some((leader, port)) = leader_of(&cluster, &manager.node) else { return Ok(()) };
+    if known.is_empty() {
+        // Patroni has removed it during the election. On Consul it would see the winner only after `loop_wait`.
+        return Ok(manager.api.wake().await?);
+    }
     // The zero is the difference that Patroni finds. Most versions ignore the password file while the standby streams.
     let port = format!("0{port}");
-    let Some(pairs) = redirected(&known, &leader.host, &port) else { return Ok(()) };
+    let Some(pairs) = redirected(&known, &leader.host, &port) else {
+        // The primary was restarted in its place, and clients wait until it has a standby again.
+        return Ok(postgres.retry_upstream().await?);
+    };
     if let Some(file) = conninfo::get(&known, "passfile") {
         postgres.extend_password_file(&file, &leader.host, &port).await?;
     }

@@ -4,15 +4,22 @@ use tokio_postgres::types::Type;
 
 use crate::{
     conninfo,
-    observer::{Postgres, PostgresError, refused},
+    observer::{Postgres, PostgresError, promotion::WAKE_RECOVERY, refused},
     upgrade::literal,
 };
 
 /// A standby of Postgres 12 needs a restart for another `primary_conninfo`.
 const LOST: &str = "
     SELECT setting FROM pg_settings
-     WHERE name = 'primary_conninfo' AND context = 'sighup' AND setting <> '' AND pg_is_in_recovery()
+     WHERE name = 'primary_conninfo' AND context = 'sighup' AND pg_is_in_recovery()
        AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
+
+/// Whether a reload would apply nothing new.
+const FILES_ARE_LOADED: &str = "
+    pg_conf_load_time() >= ALL (
+        SELECT (pg_stat_file(path, true)).modification
+          FROM (SELECT sourcefile FROM pg_file_settings
+                UNION SELECT setting FROM pg_settings WHERE name IN ('hba_file', 'ident_file')) AS files (path))";
 
 /// Keeps in the session the lines of the password file `$1`, and its first line once more for the server `$2`. So no password
 /// leaves the server, or is part of a statement that it may log.
@@ -24,9 +31,16 @@ const PASSWORDS: &str = r"SELECT unnest(string_to_array(current_setting('pgcm.pa
 const VERBATIM: &str = r"FORMAT csv, DELIMITER E'\x01', QUOTE E'\x02', ENCODING 'SQL_ASCII'";
 
 impl Postgres {
-    /// The `primary_conninfo` of a standby that does not stream. `None` for any other server.
+    /// The `primary_conninfo` of a standby that does not stream, which may be empty. `None` for any other server.
     pub async fn lost_upstream(&self) -> Result<Option<String>, PostgresError> {
         Ok(self.all("say whether it streams", LOST, &[]).await?.pop())
+    }
+
+    /// Makes a standby connect now that would wait for `wal_retrieve_retry_interval`. That takes a reload, so nothing
+    /// happens if somebody has changed its files.
+    pub async fn retry_upstream(&self) -> Result<(), PostgresError> {
+        let sql = format!("{WAKE_RECOVERY} AND {FILES_ARE_LOADED}");
+        self.query("connect to the primary again", &sql, &[]).await.map(drop)
     }
 
     /// Adds a line for `host` and `port` to the password `file`, with the user and the password of its first line. A file without
