@@ -3,7 +3,10 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-use pgcm::{model::LOCK, store::Expect};
+use pgcm::{
+    model::{Attempt, FAILOVER, LOCK},
+    store::{Entry, Expect, Put, Store, lock},
+};
 use pgcm_testing::{ends, eventually};
 
 use crate::{
@@ -14,6 +17,24 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_resumes_its_clients_at_the_new_primary_without_the_coordinator() {
+    abandon_a_move(async |store, held| {
+        store.delete_if(LOCK, Expect::CreateRevision(held.create_revision)).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_failover_that_has_not_paused_anybody_does_not_prevent_that() {
+    abandon_a_move(async |store, held| {
+        let mut newer = serde_json::to_value(Attempt::new("newer", FAILOVER, "prepare")).unwrap();
+        newer["fencing_token"] = (lock::token(&held) + 1).into();
+        store.put_if(&[], &[Put::new(LOCK, newer.to_string())]).await.unwrap();
+    })
+    .await;
+}
+
+/// Kills the coordinator in the move. Clients must wait until `end_lock` has ended its lock, and then continue.
+async fn abandon_a_move(end_lock: impl AsyncFnOnce(&Store, Entry)) {
     let mut stage = Stage::start().await;
     // Proxies of the stage would not look at a pause this early, which would hide a coordinator that forgets them.
     let (place, file) = (stage.place("app01/proxy"), stage.path("app01-proxy"));
@@ -33,8 +54,7 @@ async fn a_proxy_resumes_its_clients_at_the_new_primary_without_the_coordinator(
     let has_moved = async || ![None, old].contains(&stage.director.primary());
     eventually("another node is promoted", has_moved).await;
     assert_eq!(stage.paused().await, HOSTS, "the coordinator still has its lock");
-    let lock = stage.etcd.get(LOCK).await.unwrap().unwrap();
-    stage.etcd.delete_if(LOCK, Expect::CreateRevision(lock.create_revision)).await.unwrap();
+    end_lock(&stage.etcd, stage.etcd.get(LOCK).await.unwrap().unwrap()).await;
 
     writers.all_commit("without the coordinator").await;
     assert!(stage.log_of("app01/proxy").contains("pause.abandoned"));

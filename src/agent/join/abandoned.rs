@@ -33,8 +33,10 @@ impl Joining {
                         "event" => "pause.abandoned", "attempt" => &claim.attempt);
                     let address = view.primary.address.to_string();
                     self.follow_and_resume(&claim, &view.system_identifier, Some(&address)).await;
-                    // That fails once a newer failover has begun. Its resume or the expiry ends the pause then.
-                    wait = Duration::MAX;
+                    // That fails once a newer failover has begun, which may never pause or resume this proxy.
+                    if self.is_held(&claim) && self.result_of(&claim).await.is_some() {
+                        self.pauser.cut_short(&claim);
+                    }
                 }
             }
         }

@@ -138,6 +138,13 @@ impl PauseBook {
         true
     }
 
+    /// Lets the pause of `claim` expire at `now`. That of another attempt keeps its deadline.
+    pub fn cut_short(&mut self, claim: &Claim, now: Instant) {
+        if let Some(hold) = self.hold.as_mut().filter(|hold| hold.claim.as_ref() == Some(claim)) {
+            (hold.deadline, hold.adopted) = (now, None);
+        }
+    }
+
     /// Whether a pause of whole PgBouncers is recorded.
     pub fn is_held(&self) -> bool {
         self.hold.is_some()
@@ -201,6 +208,16 @@ mod tests {
         // A pause that this agent made itself is not postponed.
         book.begin(&claim("b", 6), now, SECOND).expect("newer");
         assert!(!book.defer(7, now + SECOND));
+    }
+
+    #[test]
+    fn only_the_owner_cuts_a_pause_short() {
+        let (mut book, now) = (PauseBook::default(), Instant::now());
+        book.begin(&claim("b", 2), now, SECOND).expect("free");
+        book.cut_short(&claim("a", 1), now);
+        assert!(!book.has_expired(now));
+        book.cut_short(&claim("b", 2), now);
+        assert!(book.has_expired(now));
     }
 
     #[test]

@@ -191,6 +191,13 @@ impl Pauser {
         self.give_up(claim, 0, Vec::new()).await
     }
 
+    /// Lets the pause of `claim` expire now. Unlike [`Self::resume`], that works after a newer failover has begun, so the
+    /// caller must know that this one holds no clients.
+    pub fn cut_short(&self, claim: &Claim) {
+        self.0.book().cut_short(claim, Instant::now());
+        self.0.publish();
+    }
+
     /// Resumes clients after the try `round`, except those of the databases `kept`. Later tries may follow, unless
     /// `round` is 0.
     pub async fn give_up(
