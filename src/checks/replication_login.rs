@@ -3,10 +3,13 @@
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use pgcm_postgres::{local::SqlError, observer::Postgres};
+use pgcm_postgres::{local::SqlError, observer::Postgres, pid_file::ELSEWHERE};
 use pgcm_system::error::chain;
 
-use crate::model::{Check, Finding, Observation};
+use crate::{
+    checks::settings::without_processes,
+    model::{Check, Finding, Observation},
+};
 
 /// Parts of what Postgres says if it accepts nobody at the moment. Its own node reports that.
 const ACCEPTS_NOBODY: [&str; 4] =
@@ -72,6 +75,7 @@ pub(crate) async fn outdated(node: &str, postgres: &Postgres) -> Option<Finding>
     };
     let error = match postgres.refused_by_upstream().await {
         Ok(error) => error?,
+        Err(ELSEWHERE) => return Some(without_processes()),
         Err(why) => return Some(unchecked(why)),
     };
     let says = |parts: &[&str]| matches!(&error, SqlError::Unreachable { reason, .. } if parts.iter().any(|it| reason.contains(it)));

@@ -1,7 +1,8 @@
 //! Settings of Postgres that nobody misses until something else fails. No IO.
 
-use pgcm_postgres::observer::{
-    client_settings::NOTICED, omissions::Omissions, start_test::StartTest,
+use pgcm_postgres::{
+    observer::{client_settings::NOTICED, omissions::Omissions, start_test::StartTest},
+    pid_file::ELSEWHERE,
 };
 use pgcm_system::error::chain;
 
@@ -60,11 +61,19 @@ pub(crate) fn start(node: &str, test: &StartTest, is_primary: bool) -> Option<Fi
             let remedy = "correct its configuration, or restore what is missing; then run there: SELECT pg_reload_conf()";
             Some(Check::Start.refuse_if(is_primary, words, remedy))
         }
+        StartTest::Elsewhere => Some(without_processes()),
         StartTest::Incomplete(why) => Some(Finding::unchecked(format!(
             "whether Postgres on {node} would start again: {}",
             chain(why)
         ))),
     }
+}
+
+/// All that a sidecar cannot check. It names no node, so that `pgcm doctor` says it once.
+pub(super) fn without_processes() -> Finding {
+    Finding::unchecked(format!(
+        "whether Postgres can load its libraries and its certificate, and whether a standby can log in again: {ELSEWHERE}"
+    ))
 }
 
 /// Checks that clients get the same settings from the configuration files of the target.

@@ -83,7 +83,10 @@ impl Context {
             } else if *severity == Severity::Refuse && check.is(Quality::UpgradeOverridable) {
                 *remedy += &format!("; to accept it, add --override {}", check.name());
             }
-            self.findings.lock().push(found);
+            let mut known = self.findings.lock();
+            if !known.contains(&found) {
+                known.push(found);
+            }
         }
     }
 

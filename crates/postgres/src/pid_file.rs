@@ -26,7 +26,7 @@ pub struct PidFile {
 }
 
 /// Why a check cannot run if [`is_server`] is false.
-pub(crate) const ELSEWHERE: &str =
+pub const ELSEWHERE: &str =
     "pgcm does not see the processes of Postgres, which may be in another container";
 
 /// Whether a process of Postgres runs with this number. In another container, the number that Postgres reports stands for

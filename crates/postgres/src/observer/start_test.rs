@@ -65,6 +65,8 @@ pub enum StartTest {
     Passed,
     /// The server would end with this message.
     Failed(String),
+    /// The files have no error. The server runs in another container, so nothing can load what they name.
+    Elsewhere,
     /// The files have no error, but Postgres could not load what they name.
     Incomplete(StartTestError),
 }
@@ -91,6 +93,9 @@ impl Postgres {
         let Some(data) = self.data_directory().await?.filter(|_| version >= LOADS_LIBRARIES) else {
             return Ok(StartTest::Passed);
         };
+        if PidFile::read(&data).is_some_and(|it| !is_server(it.pid)) {
+            return Ok(StartTest::Elsewhere);
+        }
         Ok(load(&data, files, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))
     }
 }
