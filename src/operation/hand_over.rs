@@ -50,7 +50,7 @@ pub struct HandOver<'n> {
 
 impl<'n> HandOver<'n> {
     pub fn new(node: &'n str) -> Self {
-        Self { node, failover: Failover::default() }
+        Self { node, failover: Failover::before_stop() }
     }
 }
 

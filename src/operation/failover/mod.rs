@@ -37,9 +37,17 @@ pub struct Failover {
     call: tokio::sync::Mutex<Option<request::MoveCall>>,
     /// The cluster manager no longer has pgcm's request to move the primary.
     is_withdrawn: AtomicBool,
+    /// The old primary's node stops after the move. If the attempt waited for it to follow, a load balancer would send it
+    /// readers meanwhile.
+    is_leaving: bool,
 }
 
 impl Failover {
+    /// An attempt after which the old primary's node stops.
+    pub(super) fn before_stop() -> Self {
+        Self { is_leaving: true, ..Self::default() }
+    }
+
     /// The steps of a planned failover, with the checks and the preparation of `table`.
     ///
     /// The undo withdraws the request and waits for a primary, then resumes clients, then removes what is left of the request

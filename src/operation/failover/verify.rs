@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Failover {
-    /// Waits until the old primary is streaming again and a standby could take over.
+    /// Waits until a standby could take over, and the old primary is streaming again, unless that is about to stop.
     pub(super) async fn verify(&self, run: &Run) -> Result<(), StepError> {
         let checked = run.checked()?;
         let new = &self
@@ -34,7 +34,9 @@ impl Failover {
                         run.facts.lock().replaceable_at.get_or_insert_with(Instant::now);
                     }
                     let is_changed = checked.is_asynchronous && view.asynchronous.is_empty();
-                    missing(&view, &checked.primary.name, &new.name).or_else(|| {
+                    let old = Some(&*checked.primary.name)
+                        .filter(|old| !self.is_leaving || !has_other_successor(&view, old));
+                    missing(&view, old, &new.name).or_else(|| {
                         is_changed.then(|| "replication is not asynchronous again".to_owned())
                     })
                 }
@@ -92,20 +94,35 @@ async fn with_causes(run: &Run, checked: &Checked, new: &Primary, missing: Strin
     causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// What the cluster in `view` still lacks to be healthy after the move from `old` to `new`.
-fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
+/// Whether another standby than `old` could take over.
+fn has_other_successor(view: &ClusterView, old: &str) -> bool {
+    let mut others = view.clone();
+    others.standbys.retain(|it| it.name != old && it.state == "streaming");
+    others.has_successor()
+        || others.streaming().any(|name| {
+            view.asynchronous.iter().any(|it| it == name) && !view.unfit.iter().any(|it| it == name)
+        })
+}
+
+/// Why the `old` primary does not follow yet.
+fn not_following(view: &ClusterView, old: &str) -> Option<String> {
+    match view.standbys.iter().find(|standby| standby.name == old).map(|it| it.state.as_str()) {
+        _ if view.stopped.iter().any(|it| it == old) => {
+            Some(format!("Postgres does not run on {old}"))
+        }
+        None | Some(DISCONNECTED) => Some(format!("{old} is not connected to the new primary")),
+        Some("streaming" | DETACHED) => None,
+        Some(state) => Some(format!("{old} is connected, but in state `{state}`")),
+    }
+}
+
+/// What the cluster in `view` still lacks to be healthy after the move to `new`. `old` is the old primary, if it must follow.
+fn missing(view: &ClusterView, old: Option<&str>, new: &str) -> Option<String> {
     if view.primary.name != new {
         return Some(format!("{} is the primary, not {new}", view.primary.name));
     }
-    match view.standbys.iter().find(|standby| standby.name == old).map(|it| it.state.as_str()) {
-        _ if view.stopped.iter().any(|it| it == old) => {
-            return Some(format!("Postgres does not run on {old}"));
-        }
-        None | Some(DISCONNECTED) => {
-            return Some(format!("{old} is not connected to the new primary"));
-        }
-        Some("streaming" | DETACHED) => {}
-        Some(state) => return Some(format!("{old} is connected, but in state `{state}`")),
+    if let Some(why) = old.and_then(|old| not_following(view, old)) {
+        return Some(why);
     }
     if view.next_primary().is_none() {
         return Some(
@@ -135,25 +152,43 @@ mod tests {
     use super::*;
     use crate::model::Primary;
 
+    /// The old primary has the state `of_old`, and the standby `third` has `of_third`.
+    fn after_move(of_old: &str, of_third: &str, unfit: &[&str]) -> ClusterView {
+        let standby = |(name, sync_state): (&str, &str)| Standby {
+            name: name.to_owned(),
+            address: None,
+            state: "streaming".to_owned(),
+            sync_state: sync_state.to_owned(),
+            replay_lag_bytes: 0,
+        };
+        let new = Primary { name: "new".to_owned(), address: [10, 0, 0, 2].into(), timeline: 2 };
+        let mut view =
+            ClusterView::new(new, [("old", of_old), ("third", of_third)].map(standby).into());
+        view.unfit.extend(unfit.iter().map(|it| (*it).to_owned()));
+        view
+    }
+
     #[test]
     fn a_synchronous_standby_that_may_not_be_promoted_is_not_enough() {
-        let after_move = |of_old: &str, unfit: &[&str]| {
-            let standby = |(name, sync_state): (&str, &str)| Standby {
-                name: name.to_owned(),
-                address: None,
-                state: "streaming".to_owned(),
-                sync_state: sync_state.to_owned(),
-                replay_lag_bytes: 0,
-            };
-            let new =
-                Primary { name: "new".to_owned(), address: [10, 0, 0, 2].into(), timeline: 2 };
-            let mut view =
-                ClusterView::new(new, [("old", of_old), ("third", "sync")].map(standby).into());
-            view.unfit.extend(unfit.iter().map(|it| (*it).to_owned()));
-            missing(&view, "old", "new")
-        };
-        let waits = after_move("potential", &["third"]).expect("it waits");
+        let lacks = |of_old, unfit| missing(&after_move(of_old, "sync", unfit), Some("old"), "new");
+        let waits = lacks("potential", &["third"]).expect("it waits");
         assert!(waits.starts_with("only third is synchronous"), "{waits}");
-        assert_eq!([after_move("sync", &["third"]), after_move("potential", &[])], [None, None]);
+        assert_eq!([lacks("sync", &["third"]), lacks("potential", &[])], [None, None]);
+    }
+
+    #[test]
+    fn an_old_primary_that_stops_is_awaited_only_if_no_other_standby_could_take_over() {
+        let is_spared = |view: &ClusterView| has_other_successor(view, "old");
+        assert!(is_spared(&after_move("async", "sync", &[])));
+        assert!(!is_spared(&after_move("async", "sync", &["third"])));
+        assert!(!is_spared(&after_move("sync", "potential", &[])));
+        let mut view = after_move("async", "async", &[]);
+        assert!(!is_spared(&view));
+        view.asynchronous = vec!["third".to_owned()];
+        assert!(is_spared(&view));
+
+        view.stopped = vec!["old".to_owned()];
+        assert_eq!(missing(&view, None, "new"), None);
+        assert!(missing(&view, Some("old"), "new").is_some());
     }
 }
