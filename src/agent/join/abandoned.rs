@@ -36,6 +36,7 @@ impl Joining {
                     // That fails once a newer failover has begun, which may never pause or resume this proxy.
                     if self.is_held(&claim) && self.result_of(&claim).await.is_some() {
                         self.pauser.cut_short(&claim);
+                        wait = Duration::MAX;
                     }
                 }
             }
