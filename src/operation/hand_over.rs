@@ -159,15 +159,15 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
 /// If the store does not answer at first. The primary has not moved then.
 pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<HandedOver, StoreError> {
     let Context { options, store, stop, .. } = context;
-    let leaving = Leaving::begin(store, node, limit + STOPS_WITHIN).await?;
+    let mut leaving = Leaving::begin(store, node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, ..context.peers() };
-    let readers_leave =
-        || stop.run_until_cancelled(leaving.is_unused(&options.endpoints, &peers, READERS_LEAVE));
+    let endpoints = &options.endpoints;
     let is_primary = |view: &ClusterView| view.primary.name == node;
     let mut seen = store.view().await?.filter(is_primary);
     let (mut failover, mut is_unused) = (None, None);
     if seen.is_none() {
-        is_unused = readers_leave().await;
+        is_unused =
+            stop.run_until_cancelled(leaving.is_unused(endpoints, &peers, READERS_LEAVE)).await;
         // A failover that runs may make this node the primary.
         let _ =
             timeout(options.lock_timeout, stop.run_until_cancelled(until_no_failover(store))).await;
@@ -180,7 +180,9 @@ pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<Hande
             ..options.clone()
         });
         failover = Some(driver::run(&context, || HandOver::new(node)).await.0);
-        is_unused = readers_leave().await;
+        leaving.is_at(view.primary.address);
+        is_unused =
+            stop.run_until_cancelled(leaving.is_unused(endpoints, &peers, READERS_LEAVE)).await;
     }
     Ok(HandedOver { failover, is_unused: is_unused.unwrap_or(false) })
 }

@@ -24,6 +24,8 @@ pub struct Leaving<'a> {
     store: &'a Store,
     node: &'a str,
     lease: Lease,
+    /// For the time in which the view has none, because the node is not connected to the primary.
+    address: Option<IpAddr>,
 }
 
 impl<'a> Leaving<'a> {
@@ -38,7 +40,12 @@ impl<'a> Leaving<'a> {
     ) -> Result<Self, StoreError> {
         let lease = Lease::grant(store, lifetime).await?;
         lease.register(&leaving_key(node), since_now()).await?;
-        Ok(Self { store, node, lease })
+        Ok(Self { store, node, lease, address: None })
+    }
+
+    /// Remembers the `address` at which clients reach the node.
+    pub fn is_at(&mut self, address: IpAddr) {
+        self.address = Some(address);
     }
 
     /// Keeps the node out of the pools for reads while this is awaited, also after the end of its own hand-over.
@@ -69,14 +76,21 @@ impl<'a> Leaving<'a> {
         peers: &PeerOptions,
         limit: Duration,
     ) -> bool {
-        let Self { store, node, .. } = *self;
+        let Self { store, node, address, .. } = *self;
         let readers_leave = async {
             loop {
                 match store.view().await {
                     Ok(Some(view)) if view.primary.name == node => return false,
                     Ok(Some(view))
                         if !view.readers.iter().any(|it| it == node)
-                            && !is_used(store, endpoints, peers, &view, node).await =>
+                            && !is_used(
+                                store,
+                                endpoints,
+                                peers,
+                                node,
+                                address_in(&view, node).or(address),
+                            )
+                            .await =>
                     {
                         return true;
                     }
@@ -101,18 +115,21 @@ fn since_now() -> String {
     format::encode(&json!({"since": clock::now_rfc3339()}))
 }
 
+fn address_in(view: &ClusterView, standby: &str) -> Option<IpAddr> {
+    view.standbys.iter().find(|it| it.name == standby)?.address
+}
+
 /// Whether a PgBouncer sends clients to the standby `node`. An agent that does not answer is left out.
 async fn is_used(
     store: &Store,
     endpoints: &[String],
     peers: &PeerOptions,
-    view: &ClusterView,
     node: &str,
+    address: Option<IpAddr>,
 ) -> bool {
     let Ok(agents) = discover(store, Operation::FAILOVER, endpoints, peers).await else {
         return true;
     };
-    let address = view.standbys.iter().find(|it| it.name == node).and_then(|it| it.address);
     let answers = join_all(agents.candidates.iter().map(|it| it.peer.activity(ANSWER))).await;
     answers.iter().flatten().any(|activity| uses(activity, node, address))
 }
