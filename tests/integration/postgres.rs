@@ -220,14 +220,23 @@ async fn a_standby_is_woken_to_connect_again_unless_that_would_load_an_edit() {
     .await;
     let slot = "SELECT pg_create_physical_replication_slot('later')";
     connect(primary.port, "postgres").await.unwrap().batch_execute(slot).await.unwrap();
-    let file = asked.data_directory().await.unwrap().unwrap().join("pg_hba.conf");
-    let edited_at = |time| std::fs::File::open(&file).unwrap().set_modified(time).unwrap();
-    edited_at(file.metadata().unwrap().modified().unwrap() + Duration::from_secs(3600));
-    asked.retry_upstream().await.unwrap();
-    // Waiting for something not to happen.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(sleeps().await);
-    edited_at(std::time::UNIX_EPOCH);
+    let data = asked.data_directory().await.unwrap().unwrap();
+    let (hba, settings) = (data.join("pg_hba.conf"), data.join("postgresql.auto.conf"));
+    let edited_at = |file, time| std::fs::File::open(file).unwrap().set_modified(time).unwrap();
+    let is_left_alone = async || {
+        asked.retry_upstream().await.unwrap();
+        // Waiting for something not to happen.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        sleeps().await && value(&client, "SHOW primary_slot_name").await == "later"
+    };
+    edited_at(&hba, hba.metadata().unwrap().modified().unwrap() + Duration::from_secs(3600));
+    assert!(is_left_alone().await);
+    edited_at(&hba, std::time::UNIX_EPOCH);
+    let whole = std::fs::read(&settings).unwrap();
+    std::fs::write(&settings, "").unwrap();
+    assert!(is_left_alone().await, "Patroni empties a file before it writes it");
+    std::fs::write(&settings, whole).unwrap();
+    edited_at(&settings, std::time::UNIX_EPOCH);
     asked.retry_upstream().await.unwrap();
     eventually("it streams", async || asked.lost_upstream().await.unwrap().is_none()).await;
 }

@@ -18,6 +18,14 @@ pub const WAKE_RECOVERY: &str = "
     SELECT pg_reload_conf() FROM pg_stat_activity
      WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'";
 
+/// A condition for [`WAKE_RECOVERY`]: the files still have each setting that the server has read from them. Patroni empties
+/// `postgresql.conf` before it writes it, and a reload in that moment would switch off TLS, among others. The files are read
+/// only while recovery sleeps.
+pub(super) const NO_SETTING_IS_GONE: &str = "
+    CASE WHEN wait_event = 'RecoveryRetrieveRetryInterval' THEN NOT EXISTS (
+        SELECT lower(name) FROM pg_settings WHERE source = 'configuration file' AND context <> 'postmaster'
+        EXCEPT SELECT lower(name) FROM pg_file_settings) END";
+
 /// Seconds from a reload to the wake, at first and at most. A wake is a reload too, and can make the promotion sleep again.
 const WAKE_AFTER: [f64; 2] = [0.05, 0.8];
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -41,7 +49,7 @@ impl Postgres {
     pub async fn keep_recovery_awake(&self) -> Infallible {
         let begun = Instant::now();
         let sql = format!(
-            "{WAKE_RECOVERY} AND extract(epoch FROM now() - pg_conf_load_time()) BETWEEN $1 AND $2"
+            "{WAKE_RECOVERY} AND {NO_SETTING_IS_GONE} AND extract(epoch FROM now() - pg_conf_load_time()) BETWEEN $1 AND $2"
         );
         let [mut least, slowest] = WAKE_AFTER;
         loop {

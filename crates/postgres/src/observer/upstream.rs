@@ -4,7 +4,11 @@ use tokio_postgres::types::Type;
 
 use crate::{
     conninfo,
-    observer::{Postgres, PostgresError, promotion::WAKE_RECOVERY, refused},
+    observer::{
+        Postgres, PostgresError,
+        promotion::{NO_SETTING_IS_GONE, WAKE_RECOVERY},
+        refused,
+    },
     upgrade::literal,
 };
 
@@ -19,7 +23,6 @@ const FILES_ARE_LOADED: &str = "
     pg_conf_load_time() >= ALL (
         SELECT (pg_stat_file(path, true)).modification
           FROM (SELECT sourcefile FROM pg_file_settings
-                UNION SELECT sourcefile FROM pg_settings WHERE sourcefile IS NOT NULL
                 UNION SELECT setting FROM pg_settings WHERE name IN ('hba_file', 'ident_file')) AS files (path))";
 
 /// Keeps in the session the lines of the password file `$1`, and its first line once more for the server `$2`. So no password
@@ -40,7 +43,7 @@ impl Postgres {
     /// Makes a standby connect now that would wait for `wal_retrieve_retry_interval`. That takes a reload, so nothing
     /// happens if somebody has changed its files.
     pub async fn retry_upstream(&self) -> Result<(), PostgresError> {
-        let sql = format!("{WAKE_RECOVERY} AND {FILES_ARE_LOADED}");
+        let sql = format!("{WAKE_RECOVERY} AND {NO_SETTING_IS_GONE} AND {FILES_ARE_LOADED}");
         self.query("connect to the primary again", &sql, &[]).await.map(drop)
     }
 
