@@ -25,9 +25,9 @@ pub struct PidFile {
     pub phase: Option<Phase>,
 }
 
-/// Why a check cannot run if [`is_server`] is false.
+/// Why a check cannot run in a sidecar.
 pub const ELSEWHERE: &str =
-    "pgcm does not see the processes of Postgres, which may be in another container";
+    "pgcm does not see the processes or programs of Postgres, which may be in another container";
 
 /// Whether a process of Postgres runs with this number. In another container, the number that Postgres reports stands for
 /// another process or for none.

@@ -11,9 +11,10 @@ use crate::{
     local::SqlError,
     observer::{
         Postgres,
-        start_test::{reachable, server},
+        start_test::{is_elsewhere, reachable, server},
     },
     pgcm_conf,
+    pid_file::ELSEWHERE,
     remote::Remote,
 };
 
@@ -95,7 +96,7 @@ impl Postgres {
         receiver: Option<u32>,
     ) -> Result<Option<SqlError>, &'static str> {
         if receiver.is_some_and(|pid| !crate::pid_file::is_server(pid)) {
-            return Err(crate::pid_file::ELSEWHERE);
+            return Err(ELSEWHERE);
         }
         let user = Identity::current().map_err(|_| "the user of pgcm cannot be looked up")?;
         let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
@@ -121,7 +122,8 @@ impl Postgres {
         };
         match remote.identify().await {
             Err(SqlError::Command { source: CommandError::Missing { .. }, .. }) => {
-                Err("psql is missing")
+                let elsewhere = self.with_data(|data| is_elsewhere(data).then_some(ELSEWHERE));
+                Err(elsewhere.await.unwrap_or("psql is missing"))
             }
             tried => Ok(tried.err()),
         }

@@ -93,7 +93,7 @@ impl Postgres {
         let Some(data) = self.data_directory().await?.filter(|_| version >= LOADS_LIBRARIES) else {
             return Ok(StartTest::Passed);
         };
-        if PidFile::read(&data).is_some_and(|it| !is_server(it.pid)) {
+        if is_elsewhere(&data) {
             return Ok(StartTest::Elsewhere);
         }
         Ok(load(&data, files, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))
@@ -169,6 +169,15 @@ pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
     }
     let program = fs::read_link(format!("/proc/{pid}/exe"))?;
     Ok((program.to_string_lossy().trim_end_matches(" (deleted)").into(), pid))
+}
+
+/// Whether the server of `data` runs in another container: its processes are hidden, or only it has its program.
+pub(super) fn is_elsewhere(data: &Path) -> bool {
+    let is_only_there = |(program, pid): (PathBuf, u32)| {
+        !program.exists() && Path::new(&format!("{}{}", root_of(pid), program.display())).exists()
+    };
+    PidFile::read(data).is_some_and(|it| !is_server(it.pid))
+        || server(data).is_ok_and(is_only_there)
 }
 
 /// The path under which this process finds a file of the process `pid`, which has the same user. systemd hides `/tmp` and
