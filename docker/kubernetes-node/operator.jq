@@ -9,7 +9,7 @@ def volume($name; $mountPath; $source): .volumes += [{$name} + $source] | .conta
 # Both demand TLS, and have no volume for the socket alone.
 def common($volume; $data; $sockets; $more):
   settings({postgresql: {data_dir: "\($data)/root", pg_hba: ["local all postgres peer", "hostssl all,replication all all md5"],
-    parameters: {unix_socket_directories: $sockets, ssl: "on", ssl_cert_file: "/tls/both", ssl_key_file: "/tls/both"}}} * $more)
+    parameters: {unix_socket_directories: $sockets, wal_sender_timeout: "5s", ssl: "on", ssl_cert_file: "/tls/both", ssl_key_file: "/tls/both"}}} * $more)
   | select(.kind == "StatefulSet").spec.volumeClaimTemplates[0].metadata.name = $volume
   | pod(.containers[0].volumeMounts = [{name: $volume, mountPath: $data}, {name: "settings", mountPath: "/settings"}]
     | variable("PGHOST"; $sockets) | volume("tls"; "/tls"; {secret: {secretName: "their-tls", defaultMode: 288}}));
