@@ -5,7 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::pgbouncer::{ConsoleError, Session, shown::Pool};
+use crate::pgbouncer::{
+    ConsoleError, Session,
+    shown::{Pool, Request},
+};
 
 /// A login takes a few milliseconds, and the next one may follow at once.
 pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
@@ -30,16 +33,14 @@ impl Session {
         lull(|| self.logs_in(&meant), GROWS, Instant::now() + self.limit / 2).await
     }
 
-    /// The same for all pools, for a RELOAD that is urgent: a login to a dead primary would never end.
-    pub async fn await_logins_briefly(&self) -> Result<bool, ConsoleError> {
-        self.logins_end(|_| true, Instant::now() + HANDSHAKE).await
-    }
-
-    /// Waits a moment while a login with TLS is open. A RELOAD frees the settings that its handshake still needs, and PgBouncer
-    /// can then crash (1.24 to at least 1.25.2).
-    pub(super) async fn await_handshakes(&self) {
-        let is_open =
-            || async { Ok(self.requests().await?.iter().any(|it| it.is_login && it.has_tls)) };
+    /// The last wait before a RELOAD, while a database that is `meant` has an open login. It is short, because a login to a dead
+    /// server would never end.
+    ///
+    /// A login with TLS counts in each database. A RELOAD frees the settings that its handshake still needs, and PgBouncer can
+    /// then crash (1.24 to at least 1.25.2).
+    pub(super) async fn await_logins_briefly(&self, meant: impl Fn(&str) -> bool) {
+        let counts = |it: &Request| it.is_login && (it.has_tls || meant(&it.database));
+        let is_open = || async { Ok(self.requests().await?.iter().any(counts)) };
         // The RELOAD is needed also if this fails.
         let _ = lull(is_open, Duration::ZERO, Instant::now() + HANDSHAKE).await;
     }

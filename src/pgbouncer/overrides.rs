@@ -13,7 +13,7 @@ use crate::pgbouncer::{Console, ConsoleError, LOGIN_RETRY, Session};
 /// Seconds between two logins of a pool after a pause, if the first has failed. The template has the same.
 const QUICK_RETRY: f64 = 0.2;
 
-/// A setting that can cause client errors around a pause.
+/// A setting that can cause client errors around a pause or a RELOAD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting {
@@ -23,6 +23,8 @@ pub enum Setting {
     MinPoolSize,
     /// For this long, a pool whose last login has failed refuses queries and tries no other login.
     ServerLoginRetry,
+    /// It lets a pool begin a login just before a RELOAD, which ends that login.
+    MaxDbConnections,
 }
 
 impl Setting {
@@ -31,14 +33,16 @@ impl Setting {
             Self::ServerConnectTimeout => "server_connect_timeout",
             Self::MinPoolSize => "min_pool_size",
             Self::ServerLoginRetry => LOGIN_RETRY,
+            Self::MaxDbConnections => "max_db_connections",
         }
     }
 
     /// Whether the replacement is safer than PgBouncer's own value.
     fn gains(self, Replaced { own, value }: Replaced) -> bool {
         match self {
-            // 0 means no limit.
+            // For these two, 0 means no limit.
             Self::ServerConnectTimeout => own != 0.0 && own < value,
+            Self::MaxDbConnections => own == 0.0 || value < own,
             Self::MinPoolSize | Self::ServerLoginRetry => value < own,
         }
     }
@@ -55,15 +59,17 @@ struct Replaced {
 #[derive(Debug, Default)]
 pub(super) struct Overrides {
     file: Option<PathBuf>,
-    all: Mutex<BTreeMap<Setting, Replaced>>,
+    all: Mutex<All>,
 }
+
+type All = BTreeMap<Setting, Replaced>;
 
 impl Overrides {
     pub(super) fn recall(file: PathBuf) -> Self {
         Self { all: Mutex::new(files::recall(&file).unwrap_or_default()), file: Some(file) }
     }
 
-    fn remember(&self, all: &BTreeMap<Setting, Replaced>) {
+    fn remember(&self, all: &All) {
         if let Some(file) = &self.file {
             files::remember(file, Some(all).filter(|it| !it.is_empty()));
         }
@@ -96,31 +102,79 @@ impl Session {
     /// the caller must check the result.
     pub async fn reload(&self) -> Result<(), ConsoleError> {
         let mut all = self.overrides.all.lock().await;
-        self.await_handshakes().await;
-        let again = all.iter().map(|(setting, it)| async move {
-            tokio::join!(biased; self.value(*setting), self.set(*setting, it.value)).0
+        self.await_logins_briefly(|_| false).await;
+        self.reload_keeping(&mut all).await
+    }
+
+    /// Like [`Self::reload`], but it lets the open logins of the databases that are `meant` end, and no other begin.
+    ///
+    /// A look for a moment without a login is not enough: a pool that grows can begin one between that look and the RELOAD. So
+    /// for this moment each database may have only one connection. PgBouncer closes none that is in use for that, and a client
+    /// that finds none idle waits.
+    pub async fn reload_between_logins(
+        &self,
+        meant: impl Fn(&str) -> bool,
+    ) -> Result<(), ConsoleError> {
+        let mut all = self.overrides.all.lock().await;
+        // The RELOAD is needed also if this fails.
+        let _ = self.replace_in(&mut all, Setting::MaxDbConnections, 1.0).await;
+        self.await_logins_briefly(meant).await;
+        let answer = self.reload_keeping(&mut all).await;
+        // The RELOAD has done this, unless PgBouncer could not read its files. After an error `Console::restore` does it.
+        if !matches!(answer, Err(ConsoleError::TimedOut { .. })) {
+            let _ = self.restore_in(&mut all, Setting::MaxDbConnections).await;
+        }
+        answer
+    }
+
+    /// Sends RELOAD, and sets again what must outlast it.
+    async fn reload_keeping(&self, all: &mut All) -> Result<(), ConsoleError> {
+        let before = all.clone();
+        let lasts = |(setting, _): &(&Setting, _)| **setting != Setting::MaxDbConnections;
+        let again = all.iter_mut().filter(lasts).map(|(setting, it)| async move {
+            let own = tokio::join!(biased; self.value(*setting), self.set(*setting, it.value)).0;
+            (it, own)
         });
         // All are sent at once, so that PgBouncer has no time to act on the values of its files.
         let (answer, owns) = tokio::join!(biased; self.run("RELOAD"), join_all(again));
-        let before = all.clone();
-        for (it, own) in all.values_mut().zip(owns).filter(|_| answer.is_ok()) {
+        for (it, own) in owns.into_iter().filter(|_| answer.is_ok()) {
             it.own = own.ok().flatten().unwrap_or(it.own);
         }
         // Held clients would wait for the disk.
         if *all != before {
-            self.overrides.remember(&all);
+            self.overrides.remember(all);
         }
         answer.map(drop)
     }
 
     /// Gives `setting` this `value`, if that is safer. Then it returns the value that there was.
     async fn replace(&self, setting: Setting, value: f64) -> Result<Option<f64>, ConsoleError> {
-        let mut all = self.overrides.all.lock().await;
+        self.replace_in(&mut *self.overrides.all.lock().await, setting, value).await
+    }
+
+    async fn replace_in(
+        &self,
+        all: &mut All,
+        setting: Setting,
+        value: f64,
+    ) -> Result<Option<f64>, ConsoleError> {
         let replaced = self.value(setting).await?.map(|own| Replaced { own, value });
         let Some(replaced) = replaced.filter(|it| setting.gains(*it)) else { return Ok(None) };
         all.insert(setting, replaced);
-        self.overrides.remember(&all);
+        self.overrides.remember(all);
         self.set(setting, value).await.map(|()| Some(replaced.own))
+    }
+
+    /// Gives PgBouncer its own value of `setting` back, unless it has got yet another one.
+    async fn restore_in(&self, all: &mut All, setting: Setting) -> Result<(), ConsoleError> {
+        let Some(&it) = all.get(&setting) else { return Ok(()) };
+        // PgBouncer shows six digits.
+        if self.value(setting).await?.is_some_and(|now| (now - it.value).abs() < 0.01) {
+            self.set(setting, it.own).await?;
+        }
+        all.remove(&setting);
+        self.overrides.remember(all);
+        Ok(())
     }
 
     /// The value that `setting` has now.
@@ -134,23 +188,16 @@ impl Session {
 }
 
 impl Console {
-    /// Gives PgBouncer its own value back for each setting that is no longer `needed` in place of that value, unless it has got
-    /// yet another one.
+    /// Gives PgBouncer its own value back for each setting that is no longer `needed` in place of that value.
     pub async fn restore(&self, needed: impl Fn(Setting, f64) -> bool) -> Result<(), ConsoleError> {
         if self.overrides.all.lock().await.iter().all(|(setting, it)| needed(*setting, it.own)) {
             return Ok(());
         }
         let session = self.connect().await?;
         let mut all = self.overrides.all.lock().await;
-        while let Some((&setting, &it)) =
-            all.iter().find(|(setting, it)| !needed(**setting, it.own))
+        while let Some((&setting, _)) = all.iter().find(|(setting, it)| !needed(**setting, it.own))
         {
-            // PgBouncer shows six digits.
-            if session.value(setting).await?.is_some_and(|now| (now - it.value).abs() < 0.01) {
-                session.set(setting, it.own).await?;
-            }
-            all.remove(&setting);
-            self.overrides.remember(&all);
+            session.restore_in(&mut all, setting).await?;
         }
         Ok(())
     }

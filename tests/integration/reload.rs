@@ -4,7 +4,10 @@ use crate::support;
 
 use std::{fs, time::Duration};
 
-use pgcm::agent::proxy::reload::{Change, Expected, Process, follow};
+use pgcm::{
+    agent::proxy::reload::{Change, Expected, Process, follow},
+    pgbouncer::overrides::Setting,
+};
 use pgcm_testing::hang_limit;
 use support::{
     eventually, free_port,
@@ -74,4 +77,14 @@ async fn a_database_moves_only_when_its_login_has_ended() {
     client.simple_query("SELECT 1").await.expect("an answer");
     let log = pgbouncer.log();
     assert!(!log.contains("connect string changed"), "{log}");
+}
+
+#[tokio::test]
+async fn a_reload_that_fails_leaves_no_limit_on_connections() {
+    let pgbouncer = start_pgbouncer(free_port(), free_port(), "max_db_connections = 7").await;
+    let session = pgbouncer.session().await;
+    fs::remove_file(&pgbouncer.file).expect("removed");
+    // Only newer versions say that it has failed.
+    let _ = session.reload_between_logins(|_| true).await;
+    assert_eq!(session.value(Setting::MaxDbConnections).await.expect("shown"), Some(7.0));
 }

@@ -56,6 +56,8 @@ impl Inner {
             Setting::MinPoolSize => {
                 self.turn.try_lock().is_err() || !self.status.borrow().databases.is_empty()
             }
+            // A RELOAD restores it before anybody else sees it, unless that was interrupted.
+            Setting::MaxDbConnections => false,
         };
         let restored = self.options.consoles.iter().map(|console| console.restore(needed));
         join_all(restored).await;

@@ -16,7 +16,10 @@ use futures_util::future::join_all;
 use crate::{
     agent::{
         pause::Pauser,
-        proxy::{reload::postponement::Postponement, render_check::Databases},
+        proxy::{
+            reload::{open_logins::AtRisk, postponement::Postponement},
+            render_check::Databases,
+        },
     },
     pgbouncer::{
         Console, ConsoleError, Session,
@@ -234,11 +237,11 @@ impl Process {
             shown = Some(databases);
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
-            let is_due = self.spare_logins(session, &files, expected.primary).await;
-            if !is_due.map_err(|source| self.failed(source))? {
+            let at_risk = self.spare_logins(session, &files, expected.primary).await;
+            let Some(at_risk) = at_risk.map_err(|source| self.failed(source))? else {
                 return Ok(self.warning.clone());
-            }
-            self.reload(session).await.map_err(|source| self.failed(source))?;
+            };
+            self.reload(session, &at_risk).await.map_err(|source| self.failed(source))?;
             shown = None;
         }
         let shown = match shown {
@@ -274,9 +277,9 @@ impl Process {
     }
 
     /// Sends RELOAD, and keeps the next one from following too soon.
-    async fn reload(&mut self, session: &Session) -> Result<(), ConsoleError> {
+    async fn reload(&mut self, session: &Session, at_risk: &AtRisk) -> Result<(), ConsoleError> {
         self.not_before = Some(Instant::now() + AGAIN);
-        let answer = session.reload().await;
+        let answer = self.send_reload(session, at_risk).await;
         self.note_reload(answer)
     }
 

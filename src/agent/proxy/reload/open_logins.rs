@@ -1,6 +1,6 @@
 //! Keeps a RELOAD from ending PgBouncer's logins to Postgres, after which their pools would refuse queries.
 
-use std::{net::IpAddr, time::Instant};
+use std::{collections::HashSet, net::IpAddr, time::Instant};
 
 use crate::{
     agent::{
@@ -13,39 +13,46 @@ use crate::{
     pgbouncer::{ConsoleError, Session},
 };
 
+/// The databases whose logins a RELOAD would end.
+pub(super) enum AtRisk {
+    Named(HashSet<String>),
+    All,
+}
+
+impl AtRisk {
+    fn has(&self, database: &str) -> bool {
+        match self {
+            Self::Named(names) => names.contains(database),
+            Self::All => true,
+        }
+    }
+}
+
 impl Process {
     /// Before a RELOAD: gives the databases that the `files` move a moment to finish their logins, or else lets their pools try
-    /// the next one soon. Returns whether the RELOAD is to be sent now.
+    /// the next one soon. Returns those databases, or `None` if the RELOAD is postponed.
     pub(super) async fn spare_logins(
         &mut self,
         session: &Session,
         files: &FileState<'_>,
         primary: Option<IpAddr>,
-    ) -> Result<bool, ConsoleError> {
+    ) -> Result<Option<AtRisk>, ConsoleError> {
         // Clients may be waiting for a new primary, and logins to the old one are of no use.
-        let mut may_end_one = self.pending == Change::Primary;
-        let holds = |it: &Pauser| {
-            let status = it.status().borrow().clone();
-            status.paused || status.in_outage
-        };
-        if may_end_one && self.pauser.as_ref().is_some_and(|it| !holds(it)) {
-            // Readers have gone on during the move, and their logins to standbys succeed.
-            session.await_logins_briefly().await?;
-        }
+        let (mut may_end_one, mut at_risk) = (self.pending == Change::Primary, AtRisk::All);
         if !may_end_one {
             let effect = match files {
                 FileState::Good(wanted) => Effect::of(wanted, &session.databases().await?, primary),
                 _ => Effect::default(),
             };
             if self.postpones(session, &effect).await? {
-                return Ok(false);
+                return Ok(None);
             }
-            let is_known = self.has_primary && matches!(files, FileState::Good(_));
-            may_end_one = !session
-                .await_logins(|it| !is_known || effect.moving.contains(&it.database))
-                .await?;
+            if self.has_primary && matches!(files, FileState::Good(_)) {
+                at_risk = AtRisk::Named(effect.moving.clone());
+            }
+            may_end_one = !session.await_logins(|it| at_risk.has(&it.database)).await?;
             if self.postpones(session, &effect).await? {
-                return Ok(false);
+                return Ok(None);
             }
         }
         may_end_one |= self.postponement.take().is_some_and(|it| it.has_logins());
@@ -53,7 +60,24 @@ impl Process {
             // The RELOAD is needed also if this fails.
             let _ = pauser.before_ending_login(session).await;
         }
-        Ok(true)
+        Ok(Some(at_risk))
+    }
+
+    /// Sends RELOAD, and keeps the databases `at_risk` from logging in just then.
+    pub(super) async fn send_reload(
+        &self,
+        session: &Session,
+        at_risk: &AtRisk,
+    ) -> Result<(), ConsoleError> {
+        // Readers go on during a move, unless all of PgBouncer is paused. After a crash, nobody waits for a login.
+        let may_log_in = |it: &Pauser| {
+            let status = it.status().borrow().clone();
+            !status.paused && !status.in_outage
+        };
+        match self.pauser.as_ref().is_some_and(may_log_in) {
+            true => session.reload_between_logins(|it| at_risk.has(it)).await,
+            false => session.reload().await,
+        }
     }
 
     /// Whether a RELOAD with this `effect` waits for the logins of other databases.
