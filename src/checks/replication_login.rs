@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use pgcm_postgres::{local::SqlError, observer::Postgres, pid_file::ELSEWHERE};
+use pgcm_postgres::{
+    local::SqlError,
+    observer::{Postgres, replication_login::Untried},
+};
 use pgcm_system::error::chain;
 
 use crate::{
@@ -75,8 +78,8 @@ pub(crate) async fn outdated(node: &str, postgres: &Postgres) -> Option<Finding>
     };
     let error = match postgres.refused_by_upstream().await {
         Ok(error) => error?,
-        Err(ELSEWHERE) => return Some(without_processes()),
-        Err(why) => return Some(unchecked(why)),
+        Err(Untried::Elsewhere) => return Some(without_processes()),
+        Err(why) => return Some(unchecked(&why.to_string())),
     };
     let says = |parts: &[&str]| matches!(&error, SqlError::Unreachable { reason, .. } if parts.iter().any(|it| reason.contains(it)));
     let why = chain(&error).to_string();

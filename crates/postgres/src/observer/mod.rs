@@ -20,7 +20,7 @@ pub mod pending;
 mod pool;
 pub mod promotion;
 pub mod readiness;
-mod replication_login;
+pub mod replication_login;
 mod row;
 mod secrets;
 pub mod sessions;

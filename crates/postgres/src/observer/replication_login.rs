@@ -18,6 +18,23 @@ use crate::{
     remote::Remote,
 };
 
+/// Why this process cannot try a login for replication.
+#[derive(Debug, thiserror::Error)]
+pub enum Untried {
+    #[error("{ELSEWHERE}")]
+    Elsewhere,
+    #[error("the user of pgcm cannot be looked up")]
+    UnknownUser,
+    #[error("its primary_conninfo is a URI")]
+    Uri,
+    #[error("its key has a password, which psql takes only where other users can see it")]
+    LockedKey,
+    #[error("pgcm cannot see its files")]
+    HiddenFiles,
+    #[error("psql is missing")]
+    NoPsql,
+}
+
 /// The role that streams from this server to the node `$1`.
 const ROLE: &str = "
     SELECT usename::text AS role, current_setting('port') AS port
@@ -79,7 +96,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Why this process cannot try that.
-    pub async fn refused_by_upstream(&self) -> Result<Option<SqlError>, &'static str> {
+    pub async fn refused_by_upstream(&self) -> Result<Option<SqlError>, Untried> {
         // Other checks report a server that does not answer or does not stream. From another machine no try says anything.
         let rows = self.query("say how it logs in", UPSTREAM, &[]).await.unwrap_or_default();
         let Some(row) = rows.first().filter(|_| self.is_here()) else { return Ok(None) };
@@ -94,22 +111,19 @@ impl Postgres {
         known: &str,
         address: String,
         receiver: Option<u32>,
-    ) -> Result<Option<SqlError>, &'static str> {
+    ) -> Result<Option<SqlError>, Untried> {
         if receiver.is_some_and(|pid| !crate::pid_file::is_server(pid)) {
-            return Err(ELSEWHERE);
+            return Err(Untried::Elsewhere);
         }
-        let user = Identity::current().map_err(|_| "the user of pgcm cannot be looked up")?;
-        let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
+        let user = Identity::current().map_err(|_| Untried::UnknownUser)?;
+        let pairs = conninfo::pairs(known).ok_or(Untried::Uri)?;
         if pairs.iter().any(|(key, _)| key == "sslpassword") {
-            return Err(
-                "its key has a password, which psql takes only where other users can see it",
-            );
+            return Err(Untried::LockedKey);
         }
         let look = move |data: &Path| {
             Some((psql_for(data), with_files_of(receiver, pairs.clone(), user.clone())?))
         };
-        let (psql, (known, mut user)) =
-            self.with_data(look).await.ok_or("pgcm cannot see its files")?;
+        let (psql, (known, mut user)) = self.with_data(look).await.ok_or(Untried::HiddenFiles)?;
         // Other users can read the arguments of a program, but not its environment.
         let password = conninfo::get(&known, "password");
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
@@ -122,8 +136,9 @@ impl Postgres {
         };
         match remote.identify().await {
             Err(SqlError::Command { source: CommandError::Missing { .. }, .. }) => {
-                let elsewhere = self.with_data(|data| is_elsewhere(data).then_some(ELSEWHERE));
-                Err(elsewhere.await.unwrap_or("psql is missing"))
+                let elsewhere =
+                    self.with_data(|data| is_elsewhere(data).then_some(Untried::Elsewhere));
+                Err(elsewhere.await.unwrap_or(Untried::NoPsql))
             }
             tried => Ok(tried.err()),
         }
