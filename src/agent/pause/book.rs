@@ -42,6 +42,14 @@ struct ActivePause {
     /// may have ended it since. The value is the newest failover for which its expiry was postponed, at first
     /// its own.
     adopted: Option<i64>,
+    /// Whether the deadline was brought forward, because nobody needs the pause any more.
+    is_cut_short: bool,
+}
+
+impl ActivePause {
+    fn new(claim: Option<Claim>, deadline: Instant) -> Self {
+        Self { claim, deadline, adopted: None, is_cut_short: false }
+    }
 }
 
 impl PauseBook {
@@ -62,14 +70,14 @@ impl PauseBook {
         self.check(claim, now)?;
         let own = self.hold.as_ref().filter(|hold| hold.claim.as_ref() == Some(claim));
         let deadline = own.map_or(now + expiry, |hold| hold.deadline.min(now + expiry));
-        self.hold = Some(ActivePause { claim: Some(claim.clone()), deadline, adopted: None });
+        self.hold = Some(ActivePause::new(Some(claim.clone()), deadline));
         Ok(())
     }
 
     /// Records a pause that was found at start, or whose resume failed. It expires at `deadline`.
     pub fn adopt(&mut self, claim: Option<Claim>, deadline: Instant) {
         let adopted = claim.as_ref().map(|claim| claim.token);
-        self.hold = Some(ActivePause { claim, deadline, adopted });
+        self.hold = Some(ActivePause { adopted, ..ActivePause::new(claim, deadline) });
     }
 
     /// Whether `claim` may pause or resume now.
@@ -141,8 +149,13 @@ impl PauseBook {
     /// Lets the pause of `claim` expire at `now`. That of another attempt keeps its deadline.
     pub fn cut_short(&mut self, claim: &Claim, now: Instant) {
         if let Some(hold) = self.hold.as_mut().filter(|hold| hold.claim.as_ref() == Some(claim)) {
-            (hold.deadline, hold.adopted) = (now, None);
+            (hold.deadline, hold.adopted, hold.is_cut_short) = (now, None, true);
         }
+    }
+
+    /// Whether [`Self::cut_short`] has set the deadline of the pause of whole PgBouncers.
+    pub fn is_cut_short(&self) -> bool {
+        self.hold.as_ref().is_some_and(|hold| hold.is_cut_short)
     }
 
     /// Whether a pause of whole PgBouncers is recorded.
@@ -215,9 +228,9 @@ mod tests {
         let (mut book, now) = (PauseBook::default(), Instant::now());
         book.begin(&claim("b", 2), now, SECOND).expect("free");
         book.cut_short(&claim("a", 1), now);
-        assert!(!book.has_expired(now));
+        assert!(!book.has_expired(now) && !book.is_cut_short());
         book.cut_short(&claim("b", 2), now);
-        assert!(book.has_expired(now));
+        assert!(book.has_expired(now) && book.is_cut_short());
     }
 
     #[test]

@@ -54,6 +54,7 @@ impl Inner {
         let _turn = self.turn.lock().await;
         let (now, ceiling) = (Instant::now(), self.options.adopt_ceiling);
         let is_whole = self.book().has_expired(now);
+        let is_cut_short = self.book().is_cut_short();
         let attempt = self.book().owner().map(str::to_owned);
         let current = self.gate.lock().current_failover().filter(|_| is_whole);
         if current.is_some_and(|token| self.book().defer(token, now + ceiling)) {
@@ -71,6 +72,8 @@ impl Inner {
             Ok(_) if is_whole && self.was_absent.swap(false, Relaxed) => {}
             Err(Failure { error: ConsoleError::NotThere { .. }, .. })
                 if self.was_absent.load(Relaxed) => {}
+            Ok(_) if is_cut_short => info!(self.log, "an abandoned pause has ended";
+                "event" => "pause.abandoned.end", "attempt" => attempt.unwrap_or_default()),
             Ok(_) if is_whole => {
                 self.status.send_modify(|status| status.expiries += 1);
                 warn!(self.log, "a pause was ended by its expiry"; "event" => "pause.expire",
