@@ -189,6 +189,12 @@ impl ClusterView {
         streaming.map(|standby| standby.name.as_str())
     }
 
+    /// The names of the standbys that stream from the primary itself, and that the cluster manager may promote.
+    pub fn promotable(&self) -> impl Iterator<Item = &str> {
+        let is_unfit = |name: &str| self.unfit.iter().any(|it| it == name);
+        self.streaming().filter(move |it| !is_unfit(it) && !self.upstreams.contains_key(*it))
+    }
+
     /// Whether `other` is the same, ignoring values that change all the time.
     pub fn same_facts(&self, other: &Self) -> bool {
         let still = |view: &Self| {

@@ -144,12 +144,7 @@ pub async fn until_no_failover(store: &Store) {
 /// A standby that stays, to be promoted instead of the usual target if that is among the `leaving` nodes.
 fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
     view.next_primary().filter(|it| leaving.contains(&it.name))?;
-    let mut names = view.standbys.iter().filter(|it| it.state == "streaming").map(|it| &it.name);
-    names
-        .find(|it| {
-            !leaving.contains(it) && !view.unfit.contains(it) && !view.upstreams.contains_key(*it)
-        })
-        .cloned()
+    view.promotable().find(|name| !leaving.iter().any(|it| it == name)).map(str::to_owned)
 }
 
 /// Moves the primary if it is on `node`, and then waits until the readers have left. The `context` needs the [`options`] for
@@ -159,15 +154,17 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
 /// If the store does not answer at first. The primary has not moved then.
 pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<HandedOver, StoreError> {
     let Context { options, store, stop, .. } = context;
-    let mut leaving = Leaving::begin(store, node, limit + STOPS_WITHIN).await?;
+    let leaving = Leaving::begin(store, node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, ..context.peers() };
-    let endpoints = &options.endpoints;
+    let readers_leave = |address| {
+        let is_unused = leaving.is_unused(address, &options.endpoints, &peers, READERS_LEAVE);
+        stop.run_until_cancelled(is_unused)
+    };
     let is_primary = |view: &ClusterView| view.primary.name == node;
     let mut seen = store.view().await?.filter(is_primary);
     let (mut failover, mut is_unused) = (None, None);
     if seen.is_none() {
-        is_unused =
-            stop.run_until_cancelled(leaving.is_unused(endpoints, &peers, READERS_LEAVE)).await;
+        is_unused = readers_leave(None).await;
         // A failover that runs may make this node the primary.
         let _ =
             timeout(options.lock_timeout, stop.run_until_cancelled(until_no_failover(store))).await;
@@ -180,9 +177,7 @@ pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<Hande
             ..options.clone()
         });
         failover = Some(driver::run(&context, || HandOver::new(node)).await.0);
-        leaving.is_at(view.primary.address);
-        is_unused =
-            stop.run_until_cancelled(leaving.is_unused(endpoints, &peers, READERS_LEAVE)).await;
+        is_unused = readers_leave(Some(view.primary.address)).await;
     }
     Ok(HandedOver { failover, is_unused: is_unused.unwrap_or(false) })
 }

@@ -24,8 +24,6 @@ pub struct Leaving<'a> {
     store: &'a Store,
     node: &'a str,
     lease: Lease,
-    /// For the time in which the view has none, because the node is not connected to the primary.
-    address: Option<IpAddr>,
 }
 
 impl<'a> Leaving<'a> {
@@ -40,12 +38,7 @@ impl<'a> Leaving<'a> {
     ) -> Result<Self, StoreError> {
         let lease = Lease::grant(store, lifetime).await?;
         lease.register(&leaving_key(node), since_now()).await?;
-        Ok(Self { store, node, lease, address: None })
-    }
-
-    /// Remembers the `address` at which clients reach the node.
-    pub fn is_at(&mut self, address: IpAddr) {
-        self.address = Some(address);
+        Ok(Self { store, node, lease })
     }
 
     /// Keeps the node out of the pools for reads while this is awaited, also after the end of its own hand-over.
@@ -70,13 +63,16 @@ impl<'a> Leaving<'a> {
     }
 
     /// Whether no client of a PgBouncer uses the node any more, within `limit`. A pool with a fixed address never leaves.
+    ///
+    /// `address` is that of the node, for the time in which the view has none, because it is not connected to the primary.
     pub async fn is_unused(
         &self,
+        address: Option<IpAddr>,
         endpoints: &[String],
         peers: &PeerOptions,
         limit: Duration,
     ) -> bool {
-        let Self { store, node, address, .. } = *self;
+        let Self { store, node, .. } = *self;
         let readers_leave = async {
             loop {
                 match store.view().await {

@@ -174,7 +174,7 @@ impl ClientEvacuator {
             return;
         };
         let peers = PeerOptions { connect_limit: ANSWER, ..self.context.peers() };
-        if !leaving.is_unused(&self.context.options.endpoints, &peers, READERS_LEAVE).await {
+        if !leaving.is_unused(None, &self.context.options.endpoints, &peers, READERS_LEAVE).await {
             warn!(self.context.log, "clients still read from this standby, and get errors"; "event" => "escort.readers.fail");
         }
         stop.await;

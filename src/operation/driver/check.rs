@@ -37,6 +37,8 @@ pub struct Checked {
     /// The node that will be the primary afterwards.
     pub target: String,
     pub is_asynchronous: bool,
+    /// Whether a standby besides the target may be promoted.
+    pub has_spare: bool,
     pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
     /// When the checks had the answers of `agents`. Another agent may have started since.
@@ -53,6 +55,7 @@ impl Observed {
             primary,
             target: self.target.clone()?,
             is_asynchronous: self.is_asynchronous,
+            has_spare: self.promotable.iter().any(|it| Some(it) != self.target.as_ref()),
             manager: self.manager?,
             agents: self.agents.clone(),
             at: self.at?,

@@ -40,6 +40,8 @@ pub struct Observed {
     pub target: Option<String>,
     /// Whether the operator chose that no commit waits for a standby.
     pub is_asynchronous: bool,
+    /// The standbys that may be promoted.
+    pub promotable: Vec<String>,
     pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
     /// The names of all agents that were asked, also if they did not answer.
@@ -177,17 +179,15 @@ impl Run {
         );
         findings.extend(own.into_iter().map(ReportedFinding::from));
         if let Some(view) = view {
-            self.compare(
-                Survey { view, target: target.as_deref(), agents: &agents, manager },
-                begun,
-                &mut findings,
-            );
+            let survey = Survey { view, target: target.as_deref(), agents: &agents, manager };
+            self.compare(survey, begun, &mut findings);
         }
         let primary = view.map(|view| view.primary.clone());
         Ok(Observed {
             target: if promotes { target } else { primary.as_ref().map(|it| it.name.clone()) },
             primary,
             is_asynchronous: view.is_some_and(|view| !view.asynchronous.is_empty()),
+            promotable: view.iter().flat_map(|it| it.promotable()).map(str::to_owned).collect(),
             manager: Some(manager),
             agents,
             asked: names,

@@ -14,8 +14,20 @@ use crate::{
     store::history,
 };
 
+/// The standbys for which the last step waits.
+#[derive(Clone, Copy, PartialEq)]
+enum Awaited<'a> {
+    /// The old primary must follow, and a standby must be able to take over.
+    Old(&'a str),
+    /// The old primary is about to stop. Another standby must be able to take over.
+    Successor,
+    /// The old primary is about to stop, and there is no other standby that could take over.
+    Nobody,
+}
+
 impl Failover {
-    /// Waits until a standby could take over, and the old primary is streaming again, unless that is about to stop.
+    /// Waits until a standby could take over, and the old primary is streaming again. Nobody waits for a node that is about to
+    /// stop.
     pub(super) async fn verify(&self, run: &Run) -> Result<(), StepError> {
         let checked = run.checked()?;
         let new = &self
@@ -34,10 +46,14 @@ impl Failover {
                         run.facts.lock().replaceable_at.get_or_insert_with(Instant::now);
                     }
                     let is_changed = checked.is_asynchronous && view.asynchronous.is_empty();
-                    let old = Some(&*checked.primary.name)
-                        .filter(|old| !self.is_leaving || !has_other_successor(&view, old));
-                    missing(&view, old, &new.name).or_else(|| {
-                        is_changed.then(|| "replication is not asynchronous again".to_owned())
+                    let awaited = match (self.is_leaving, checked.has_spare) {
+                        (false, _) => Awaited::Old(&checked.primary.name),
+                        (true, true) => Awaited::Successor,
+                        (true, false) => Awaited::Nobody,
+                    };
+                    missing(&view, awaited, &new.name).or_else(|| {
+                        (is_changed && awaited != Awaited::Nobody)
+                            .then(|| "replication is not asynchronous again".to_owned())
                     })
                 }
                 Ok(Err(finding)) => Some(finding.to_string()),
@@ -94,16 +110,6 @@ async fn with_causes(run: &Run, checked: &Checked, new: &Primary, missing: Strin
     causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whether another standby than `old` could take over.
-fn has_other_successor(view: &ClusterView, old: &str) -> bool {
-    let mut others = view.clone();
-    others.standbys.retain(|it| it.name != old && it.state == "streaming");
-    others.has_successor()
-        || others.streaming().any(|name| {
-            view.asynchronous.iter().any(|it| it == name) && !view.unfit.iter().any(|it| it == name)
-        })
-}
-
 /// Why the `old` primary does not follow yet.
 fn not_following(view: &ClusterView, old: &str) -> Option<String> {
     match view.standbys.iter().find(|standby| standby.name == old).map(|it| it.state.as_str()) {
@@ -116,12 +122,17 @@ fn not_following(view: &ClusterView, old: &str) -> Option<String> {
     }
 }
 
-/// What the cluster in `view` still lacks to be healthy after the move to `new`. `old` is the old primary, if it must follow.
-fn missing(view: &ClusterView, old: Option<&str>, new: &str) -> Option<String> {
+/// What the cluster in `view` still lacks to be healthy after the move to `new`.
+fn missing(view: &ClusterView, awaited: Awaited, new: &str) -> Option<String> {
     if view.primary.name != new {
         return Some(format!("{} is the primary, not {new}", view.primary.name));
     }
-    if let Some(why) = old.and_then(|old| not_following(view, old)) {
+    if awaited == Awaited::Nobody {
+        return None;
+    }
+    if let Awaited::Old(old) = awaited
+        && let Some(why) = not_following(view, old)
+    {
         return Some(why);
     }
     if view.next_primary().is_none() {
@@ -138,10 +149,10 @@ fn missing(view: &ClusterView, old: Option<&str>, new: &str) -> Option<String> {
             only.name
         ));
     }
-    let awaited =
+    let unconfirmed =
         view.unconfirmed.iter().find(|it| !view.has_successor() && !view.unfit.contains(it))?;
     Some(format!(
-        "{awaited} is synchronous, but the cluster manager does not allow its promotion yet"
+        "{unconfirmed} is synchronous, but the cluster manager does not allow its promotion yet"
     ))
 }
 
@@ -170,25 +181,24 @@ mod tests {
 
     #[test]
     fn a_synchronous_standby_that_may_not_be_promoted_is_not_enough() {
-        let lacks = |of_old, unfit| missing(&after_move(of_old, "sync", unfit), Some("old"), "new");
+        let lacks =
+            |of_old, unfit| missing(&after_move(of_old, "sync", unfit), Awaited::Old("old"), "new");
         let waits = lacks("potential", &["third"]).expect("it waits");
         assert!(waits.starts_with("only third is synchronous"), "{waits}");
         assert_eq!([lacks("sync", &["third"]), lacks("potential", &[])], [None, None]);
     }
 
     #[test]
-    fn an_old_primary_that_stops_is_awaited_only_if_no_other_standby_could_take_over() {
-        let is_spared = |view: &ClusterView| has_other_successor(view, "old");
-        assert!(is_spared(&after_move("async", "sync", &[])));
-        assert!(!is_spared(&after_move("async", "sync", &["third"])));
-        assert!(!is_spared(&after_move("sync", "potential", &[])));
+    fn nobody_waits_for_an_old_primary_that_stops() {
         let mut view = after_move("async", "async", &[]);
-        assert!(!is_spared(&view));
-        view.asynchronous = vec!["third".to_owned()];
-        assert!(is_spared(&view));
-
         view.stopped = vec!["old".to_owned()];
-        assert_eq!(missing(&view, None, "new"), None);
-        assert!(missing(&view, Some("old"), "new").is_some());
+        let waits = |view: &ClusterView| {
+            [Awaited::Old("old"), Awaited::Successor, Awaited::Nobody]
+                .map(|it| missing(view, it, "new").is_some())
+        };
+        assert_eq!(waits(&view), [true, true, false]);
+        view.standbys[1].sync_state = "sync".to_owned();
+        assert_eq!(waits(&view), [true, false, false]);
+        assert!(missing(&view, Awaited::Nobody, "third").is_some());
     }
 }

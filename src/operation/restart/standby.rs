@@ -90,8 +90,9 @@ impl Restart<'_> {
         let insists = self.run.overrides(&Check::OpenTransactions);
         let limit = if insists { LEAVING } else { usual.drain_timeout.max(LEAVING) };
         self.watcher.tell(&format!("  {node} leaves the pools for reads"));
-        let is_unused =
-            self.or_stop(leaving.is_unused(&usual.endpoints, &self.run.peers(), limit)).await?;
+        let is_unused = self
+            .or_stop(leaving.is_unused(None, &usual.endpoints, &self.run.peers(), limit))
+            .await?;
         let reason = format!(
             "after {limit:?}, a query of a PgBouncer still runs on {node}, or a database of PgBouncer names that node"
         );
