@@ -20,10 +20,11 @@ pub const WAKE_RECOVERY: &str = "
 
 /// A condition for [`WAKE_RECOVERY`]: the files still have each setting that the server has read from them. Patroni empties
 /// `postgresql.conf` before it writes it, and a reload in that moment would switch off TLS, among others. The files are read
-/// only while recovery sleeps.
+/// only while recovery sleeps. A file may have `ssl_groups` under its name from before Postgres 18.
 pub(super) const NO_SETTING_IS_GONE: &str = "
     CASE WHEN wait_event = 'RecoveryRetrieveRetryInterval' THEN NOT EXISTS (
         SELECT lower(name) FROM pg_settings WHERE source = 'configuration file' AND context <> 'postmaster'
+           AND name <> 'ssl_groups'
         EXCEPT SELECT lower(name) FROM pg_file_settings) END";
 
 /// Seconds from a reload to the wake, at first and at most. A wake is a reload too, and can make the promotion sleep again.

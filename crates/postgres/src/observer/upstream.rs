@@ -23,6 +23,7 @@ const FILES_ARE_LOADED: &str = "
     pg_conf_load_time() >= ALL (
         SELECT (pg_stat_file(path, true)).modification
           FROM (SELECT sourcefile FROM pg_file_settings
+                UNION SELECT sourcefile FROM pg_settings WHERE sourcefile IS NOT NULL
                 UNION SELECT setting FROM pg_settings WHERE name IN ('hba_file', 'ident_file')) AS files (path))";
 
 /// Keeps in the session the lines of the password file `$1`, and its first line once more for the server `$2`. So no password
