@@ -17,27 +17,25 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_resumes_its_clients_at_the_new_primary_without_the_coordinator() {
-    let log = abandon_a_move(async |store, held| {
+    abandon_a_move(false, async |store, held| {
         store.delete_if(LOCK, Expect::CreateRevision(held.create_revision)).await.unwrap();
     })
     .await;
-    assert!(!log.contains("pause.abandoned.end"), "it needed no cut: {log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_failover_that_has_not_paused_anybody_does_not_prevent_that() {
-    let log = abandon_a_move(async |store, held| {
+    abandon_a_move(true, async |store, held| {
         let mut newer = serde_json::to_value(Attempt::new("newer", FAILOVER, "prepare")).unwrap();
         newer["fencing_token"] = (lock::token(&held) + 1).into();
         store.put_if(&[], &[Put::new(LOCK, newer.to_string())]).await.unwrap();
     })
     .await;
-    assert!(log.contains("pause.abandoned.end"), "{log}");
 }
 
-/// Kills the coordinator in the move. Clients must wait until `end_lock` has ended its lock, and then continue. Returns the log
-/// of their proxy.
-async fn abandon_a_move(end_lock: impl AsyncFnOnce(&Store, Entry)) -> String {
+/// Kills the coordinator in the move. Clients must wait until `end_lock` has ended its lock, and then continue. If it
+/// `is_fenced`, their proxy may no longer resume them in the name of that coordinator, and cuts the pause short.
+async fn abandon_a_move(is_fenced: bool, end_lock: impl AsyncFnOnce(&Store, Entry)) {
     let mut stage = Stage::start().await;
     // Proxies of the stage would not look at a pause this early, which would hide a coordinator that forgets them.
     let (place, file) = (stage.place("app01/proxy"), stage.path("app01-proxy"));
@@ -62,7 +60,8 @@ async fn abandon_a_move(end_lock: impl AsyncFnOnce(&Store, Entry)) -> String {
     writers.all_commit("without the coordinator").await;
     let (_, _, errors) = writers.stop().await;
     assert!(errors.is_empty(), "{errors:?}");
+    let was_cut_short = || stage.log_of("app01/proxy").contains("pause.abandoned.end");
+    eventually("the pause has ended in this way", async || was_cut_short() == is_fenced).await;
     let log = stage.log_of("app01/proxy");
     assert!(log.contains("pause.abandoned") && !log.contains("pause.expire"), "{log}");
-    log
 }
