@@ -14,8 +14,8 @@ use crate::pgbouncer::{
 pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
 /// A pool that has logged in within this time may still be growing, and begin another login at any moment.
 const GROWS: Duration = Duration::from_millis(150);
-/// How long even an urgent RELOAD waits for logins.
-const HANDSHAKE: Duration = Duration::from_millis(250);
+/// How long even an urgent RELOAD waits for logins. One to a dead server would never end.
+pub const HANDSHAKE: Duration = Duration::from_millis(250);
 
 impl Session {
     /// Waits until the pools that are `meant` are not logging in. Returns false if they still are at `end`.
@@ -33,14 +33,27 @@ impl Session {
         lull(|| self.logs_in(&meant), GROWS, Instant::now() + self.limit / 2).await
     }
 
-    /// The last wait before a RELOAD, while a database that is `meant` has an open login. It is short, because a login to a dead
-    /// server would never end.
-    ///
-    /// A login with TLS counts in each database. A RELOAD frees the settings that its handshake still needs, and PgBouncer can
-    /// then crash (1.24 to at least 1.25.2).
-    pub(super) async fn await_logins_briefly(&self, meant: impl Fn(&str) -> bool) {
-        let counts = |it: &Request| it.is_login && (it.has_tls || meant(&it.database));
-        let is_open = || async { Ok(self.requests().await?.iter().any(counts)) };
+    /// Waits until the logins have ended that the databases that are `meant` have open now. Returns false if one has not at `end`.
+    pub(super) async fn present_logins_end(
+        &self,
+        meant: impl Fn(&str) -> bool,
+        end: Instant,
+    ) -> Result<bool, ConsoleError> {
+        let mut present = self.requests().await?;
+        present.retain(|it| it.is_login && meant(&it.database));
+        let is_same = |a: &Request, b: &Request| b.is_login && a.mark == b.mark;
+        let is_open = || async {
+            let now = self.requests().await?;
+            Ok(present.iter().any(|a| now.iter().any(|b| is_same(a, b))))
+        };
+        Ok(present.is_empty() || lull(is_open, Duration::ZERO, end).await?)
+    }
+
+    /// Waits a moment while a login with TLS is open. A RELOAD frees the settings that its handshake still needs, and PgBouncer
+    /// can then crash (1.24 to at least 1.25.2).
+    pub(super) async fn await_handshakes(&self) {
+        let is_open =
+            || async { Ok(self.requests().await?.iter().any(|it| it.is_login && it.has_tls)) };
         // The RELOAD is needed also if this fails.
         let _ = lull(is_open, Duration::ZERO, Instant::now() + HANDSHAKE).await;
     }

@@ -10,7 +10,7 @@ pub mod exclusive;
 pub mod files;
 pub mod ini;
 pub mod login;
-mod lull;
+pub mod lull;
 pub mod overrides;
 pub mod retire;
 mod salt;

@@ -1,7 +1,11 @@
 //! Settings of PgBouncer that pgcm replaces for a while, with SET. They outlast a RELOAD by pgcm, and a file tells the next
 //! process what to restore.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
 use pgcm_system::files;
@@ -101,24 +105,25 @@ impl Session {
     /// Makes PgBouncer read its configuration again. Some versions report success for a file that they cannot use, so
     /// the caller must check the result.
     pub async fn reload(&self) -> Result<(), ConsoleError> {
-        let mut all = self.overrides.all.lock().await;
-        self.await_logins_briefly(|_| false).await;
-        self.reload_keeping(&mut all).await
+        self.reload_keeping(&mut *self.overrides.all.lock().await).await
     }
 
-    /// Like [`Self::reload`], but it lets the open logins of the databases that are `meant` end, and no other begin.
+    /// Like [`Self::reload`], but it first lets the logins of the databases that are `meant` end. Each may take up to `limit`.
     ///
     /// A look for a moment without a login is not enough: a pool that grows can begin one between that look and the RELOAD. So
-    /// for this moment each database may have only one connection. PgBouncer closes none that is in use for that, and a client
-    /// that finds none idle waits.
+    /// each database may then have only one connection. A pool that wants another one waits, and PgBouncer closes the idle
+    /// connections of that database's other users. That must be brief, so it does not happen while a login hangs.
     pub async fn reload_between_logins(
         &self,
         meant: impl Fn(&str) -> bool,
+        limit: Duration,
     ) -> Result<(), ConsoleError> {
         let mut all = self.overrides.all.lock().await;
-        // The RELOAD is needed also if this fails.
-        let _ = self.replace_in(&mut all, Setting::MaxDbConnections, 1.0).await;
-        self.await_logins_briefly(meant).await;
+        // The RELOAD is needed also if one of these fails.
+        if self.present_logins_end(&meant, Instant::now() + limit).await.unwrap_or(false) {
+            let _ = self.replace_in(&mut all, Setting::MaxDbConnections, 1.0).await;
+            let _ = self.logins_end(|it| meant(&it.database), Instant::now() + limit).await;
+        }
         let answer = self.reload_keeping(&mut all).await;
         // The RELOAD has done this, unless PgBouncer could not read its files. After an error `Console::restore` does it.
         if !matches!(answer, Err(ConsoleError::TimedOut { .. })) {
@@ -129,6 +134,7 @@ impl Session {
 
     /// Sends RELOAD, and sets again what must outlast it.
     async fn reload_keeping(&self, all: &mut All) -> Result<(), ConsoleError> {
+        self.await_handshakes().await;
         let before = all.clone();
         let lasts = |(setting, _): &(&Setting, _)| **setting != Setting::MaxDbConnections;
         let again = all.iter_mut().filter(lasts).map(|(setting, it)| async move {

@@ -4,11 +4,12 @@ use crate::support;
 
 use std::{fs, time::Duration};
 
+use futures_util::future::join_all;
 use pgcm::{
     agent::proxy::reload::{Change, Expected, Process, follow},
     pgbouncer::overrides::Setting,
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::{ends, hang_limit};
 use support::{
     eventually, free_port,
     pgbouncer::start_pgbouncer,
@@ -17,6 +18,7 @@ use support::{
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
+    sync::Notify,
     time::sleep,
 };
 use tokio_postgres::{Client, Statement};
@@ -79,12 +81,65 @@ async fn a_database_moves_only_when_its_login_has_ended() {
     assert!(!log.contains("connect string changed"), "{log}");
 }
 
+/// Connects the `login` of a PgBouncer to the Postgres at `port`.
+async fn pass_on(mut login: TcpStream, port: u16) {
+    let mut server = TcpStream::connect(("127.0.0.1", port)).await.expect("connected");
+    tokio::spawn(async move { copy_bidirectional(&mut login, &mut server).await });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_that_grows_all_the_time_loses_no_login_when_it_moves() {
+    let postgres = start_postgres().await;
+    let gate = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let old = gate.local_addr().expect("bound").port();
+    let pgbouncer = start_pgbouncer(free_port(), old, "").await;
+    let next_login = async || gate.accept().await.expect("PgBouncer logs in").0;
+    let clients = join_all((0..5).map(|_| connect(pgbouncer.port, "app")));
+    let first = async { pass_on(next_login().await, postgres.port).await };
+    // Clients that connect together make the pool log in only once.
+    let (clients, ()) = tokio::join!(clients, first);
+    let clients = Vec::from_iter(clients.into_iter().map(|it| it.expect("a client")));
+    let text = fs::read_to_string(&pgbouncer.file).expect("readable");
+    let text = text.replace(&format!("port={old}"), &format!("port={}", postgres.port));
+    fs::write(&pgbouncer.file, text).expect("writable");
+
+    // Each client keeps its connection, so the pool begins the next login as soon as one has ended.
+    let begun = join_all(clients.iter().map(|it| it.simple_query("BEGIN")));
+    let (session, observer) = (pgbouncer.session().await, pgbouncer.session().await);
+    let limit = async || observer.value(Setting::MaxDbConnections).await.expect("shown");
+    let moves = async {
+        let (second, is_seen) = (next_login().await, Notify::new());
+        let logins = async {
+            is_seen.notified().await;
+            pass_on(second, postgres.port).await;
+            loop {
+                let login = next_login().await;
+                eventually("the pool may not grow", async || limit().await == Some(1.0)).await;
+                pass_on(login, postgres.port).await;
+            }
+        };
+        let meant = |_: &str| {
+            is_seen.notify_one();
+            true
+        };
+        tokio::select! {
+            answer = session.reload_between_logins(meant, hang_limit()) => answer.expect("reloaded"),
+            () = logins => {}
+        }
+    };
+    let (begun, ()) = ends("all are served", async { tokio::join!(begun, moves) }).await;
+    assert!(begun.iter().all(Result::is_ok), "{begun:?}");
+    let log = pgbouncer.log();
+    assert!(!log.contains("connect string changed"), "{log}");
+    assert_eq!(limit().await, Some(0.0));
+}
+
 #[tokio::test]
 async fn a_reload_that_fails_leaves_no_limit_on_connections() {
     let pgbouncer = start_pgbouncer(free_port(), free_port(), "max_db_connections = 7").await;
     let session = pgbouncer.session().await;
     fs::remove_file(&pgbouncer.file).expect("removed");
     // Only newer versions say that it has failed.
-    let _ = session.reload_between_logins(|_| true).await;
+    let _ = session.reload_between_logins(|_| true, hang_limit()).await;
     assert_eq!(session.value(Setting::MaxDbConnections).await.expect("shown"), Some(7.0));
 }

@@ -56,7 +56,7 @@ impl Inner {
             Setting::MinPoolSize => {
                 self.turn.try_lock().is_err() || !self.status.borrow().databases.is_empty()
             }
-            // A RELOAD restores it before anybody else sees it, unless that was interrupted.
+            // It is left only if a RELOAD was interrupted.
             Setting::MaxDbConnections => false,
         };
         let restored = self.options.consoles.iter().map(|console| console.restore(needed));

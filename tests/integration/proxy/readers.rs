@@ -1,17 +1,10 @@
 //! The shipped pool for clients that only read.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use futures_util::future::join_all;
-use pgcm::{
-    model::cluster::{CLUSTER, ClusterView, Primary},
-    pgbouncer::{Console, overrides::Setting},
-};
+use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::sleep,
 };
 
 use super::*;
@@ -187,50 +180,4 @@ async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
     assert_eq!(world.reload_count(), reloads);
     drop(login);
     reads_from(&world, TWO).await;
-}
-
-/// Passes on the first login to `port`, and each later one only while PgBouncer may begin no other, or once `is_open`.
-async fn slow_logins(listener: TcpListener, port: u16, console: Console, is_open: Arc<AtomicBool>) {
-    let (session, mut is_first) = (console.connect().await.unwrap(), true);
-    while let Ok((mut near, _)) = listener.accept().await {
-        let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        while !std::mem::take(&mut is_first)
-            && !is_open.load(Ordering::Relaxed)
-            && session.value(Setting::MaxDbConnections).await.unwrap() != Some(1.0)
-        {
-            sleep(Duration::from_millis(2)).await;
-        }
-        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_pool_that_grows_all_the_time_loses_no_login_when_it_moves() {
-    let postgres = start_postgres().await;
-    let (port, world) = (postgres.port, patient_world(READERS, postgres.port).await);
-    let (standby, is_open) = (TcpListener::bind((TWO, port)).await.unwrap(), Arc::default());
-    tokio::spawn(slow_logins(standby, port, world.pgbouncer.console(), Arc::clone(&is_open)));
-    publish_readers(&world.etcd, &["pg02"], 0).await;
-    reads_from(&world, TWO).await;
-    let mut clients = Vec::new();
-    for _ in 0..4 {
-        clients.push(connect(world.pgbouncer.port, "app_ro").await.unwrap());
-    }
-    // Each keeps its connection, so the pool begins the next login as soon as one has ended.
-    let begun = clients.iter().map(|it| it.simple_query("BEGIN"));
-    let moves = async {
-        let session = world.pgbouncer.session().await;
-        let waiting =
-            async || session.pools().await.unwrap().iter().any(|it| it.waiting_clients == 3);
-        eventually("three clients wait for a connection", waiting).await;
-        publish_readers(&world.etcd, &[], 0).await;
-        reads_from(&world, "127.0.0.1").await;
-        is_open.store(true, Ordering::Relaxed);
-    };
-    let (begun, ()) = ends("all are served", async { tokio::join!(join_all(begun), moves) }).await;
-    assert!(begun.iter().all(Result::is_ok), "{begun:?}");
-    let log = world.pgbouncer.log();
-    assert!(!log.contains("connect string changed"), "{log}");
-    let session = world.pgbouncer.session().await;
-    assert_eq!(session.value(Setting::MaxDbConnections).await.unwrap(), Some(0.0));
 }

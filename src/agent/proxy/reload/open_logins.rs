@@ -10,7 +10,7 @@ use crate::{
             postponement::{Effect, Postponement},
         },
     },
-    pgbouncer::{ConsoleError, Session},
+    pgbouncer::{ConsoleError, Session, lull::HANDSHAKE},
 };
 
 /// The databases whose logins a RELOAD would end.
@@ -69,13 +69,14 @@ impl Process {
         session: &Session,
         at_risk: &AtRisk,
     ) -> Result<(), ConsoleError> {
-        // Readers go on during a move, unless all of PgBouncer is paused. After a crash, nobody waits for a login.
+        // Readers go on during a move, unless all of PgBouncer is paused. After a crash, logins to the old primary hang.
         let may_log_in = |it: &Pauser| {
             let status = it.status().borrow().clone();
             !status.paused && !status.in_outage
         };
-        match self.pauser.as_ref().is_some_and(may_log_in) {
-            true => session.reload_between_logins(|it| at_risk.has(it)).await,
+        let moves_none = matches!(at_risk, AtRisk::Named(names) if names.is_empty());
+        match !moves_none && self.pauser.as_ref().is_some_and(may_log_in) {
+            true => session.reload_between_logins(|it| at_risk.has(it), HANDSHAKE).await,
             false => session.reload().await,
         }
     }
