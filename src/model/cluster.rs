@@ -195,6 +195,14 @@ impl ClusterView {
         self.streaming().filter(move |it| !is_unfit(it) && !self.upstreams.contains_key(*it))
     }
 
+    /// Those of [`Self::promotable`] that are synchronous, can become so, or need not be.
+    pub fn possible_successors(&self) -> impl Iterator<Item = &str> {
+        let is_barred =
+            |it: &Standby| it.sync_state == "async" && !self.asynchronous.contains(&it.name);
+        self.promotable()
+            .filter(move |name| !self.standbys.iter().any(|it| it.name == *name && is_barred(it)))
+    }
+
     /// Whether `other` is the same, ignoring values that change all the time.
     pub fn same_facts(&self, other: &Self) -> bool {
         let still = |view: &Self| {

@@ -147,6 +147,16 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
     view.promotable().find(|name| !leaving.iter().any(|it| it == name)).map(str::to_owned)
 }
 
+/// How long clients wait for a synchronous standby after the move. With two nodes that would be the one that stops.
+fn synchronous_wait(view: &ClusterView, usual: Duration) -> Duration {
+    // An asynchronous cluster is synchronous only for the move, and gets its own mode back once both nodes run.
+    if view.streaming().count() > 1 || !view.asynchronous.is_empty() {
+        usual
+    } else {
+        Duration::ZERO
+    }
+}
+
 /// Moves the primary if it is on `node`, and then waits until the readers have left. The `context` needs the [`options`] for
 /// this `limit`, and the caller cancels its `stop` after that time.
 ///
@@ -173,6 +183,7 @@ pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<Hande
     if let Some(view) = seen {
         let context = context.with(OperationOptions {
             target: instead(&view, &leaving::nodes(store).await.unwrap_or_default()),
+            synchronous_wait: synchronous_wait(&view, options.synchronous_wait),
             lender: holder(store).await.filter(|it| !it.concerns_clients()).map(|it| it.id),
             ..options.clone()
         });
@@ -189,8 +200,8 @@ mod tests {
     use super::*;
     use crate::model::Primary;
 
-    #[test]
-    fn the_primary_does_not_move_to_a_node_that_stops_too() {
+    /// pg02 is synchronous, and pg03 has this `sync_state`.
+    fn three_nodes(sync_state: &str) -> ClusterView {
         let standby = |name: &str, sync_state: &str| Standby {
             name: name.to_owned(),
             address: None,
@@ -200,8 +211,29 @@ mod tests {
         };
         let primary =
             Primary { name: "pg01".to_owned(), address: [10, 0, 0, 1].into(), timeline: 1 };
-        let mut view =
-            ClusterView::new(primary, vec![standby("pg02", "sync"), standby("pg03", "potential")]);
+        ClusterView::new(primary, vec![standby("pg02", "sync"), standby("pg03", sync_state)])
+    }
+
+    #[test]
+    fn a_standby_that_never_becomes_synchronous_is_no_successor() {
+        assert_eq!(three_nodes("potential").possible_successors().count(), 2);
+        let mut view = three_nodes("async");
+        assert_eq!(Vec::from_iter(view.possible_successors()), ["pg02"]);
+        view.asynchronous.push("pg03".to_owned());
+        assert_eq!(view.possible_successors().count(), 2);
+    }
+
+    #[test]
+    fn clients_do_not_wait_until_the_node_that_stops_is_synchronous() {
+        let (mut view, usual) = (three_nodes("potential"), Duration::from_secs(5));
+        assert_eq!(synchronous_wait(&view, usual), usual);
+        view.standbys.pop();
+        assert_eq!(synchronous_wait(&view, usual), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_primary_does_not_move_to_a_node_that_stops_too() {
+        let mut view = three_nodes("potential");
         let target = |view: &ClusterView, leaving: &str| {
             instead(view, &leaving.split(' ').map(str::to_owned).collect::<Vec<_>>())
         };

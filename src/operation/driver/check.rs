@@ -37,7 +37,7 @@ pub struct Checked {
     /// The node that will be the primary afterwards.
     pub target: String,
     pub is_asynchronous: bool,
-    /// Whether a standby besides the target may be promoted.
+    /// Whether a standby besides the target could take over after the move.
     pub has_spare: bool,
     pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
@@ -55,7 +55,7 @@ impl Observed {
             primary,
             target: self.target.clone()?,
             is_asynchronous: self.is_asynchronous,
-            has_spare: self.promotable.iter().any(|it| Some(it) != self.target.as_ref()),
+            has_spare: self.successors.iter().any(|it| Some(it) != self.target.as_ref()),
             manager: self.manager?,
             agents: self.agents.clone(),
             at: self.at?,

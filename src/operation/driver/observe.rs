@@ -40,8 +40,8 @@ pub struct Observed {
     pub target: Option<String>,
     /// Whether the operator chose that no commit waits for a standby.
     pub is_asynchronous: bool,
-    /// The standbys that may be promoted.
-    pub promotable: Vec<String>,
+    /// The standbys that could take over, now or once they are synchronous.
+    pub successors: Vec<String>,
     pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
     /// The names of all agents that were asked, also if they did not answer.
@@ -183,11 +183,12 @@ impl Run {
             self.compare(survey, begun, &mut findings);
         }
         let primary = view.map(|view| view.primary.clone());
+        let successors = view.into_iter().flat_map(ClusterView::possible_successors);
         Ok(Observed {
             target: if promotes { target } else { primary.as_ref().map(|it| it.name.clone()) },
             primary,
             is_asynchronous: view.is_some_and(|view| !view.asynchronous.is_empty()),
-            promotable: view.iter().flat_map(|it| it.promotable()).map(str::to_owned).collect(),
+            successors: Vec::from_iter(successors.map(str::to_owned)),
             manager: Some(manager),
             agents,
             asked: names,

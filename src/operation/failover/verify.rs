@@ -19,21 +19,26 @@ use crate::{
 enum Awaited<'a> {
     /// The old primary must follow, and a standby must be able to take over.
     Old(&'a str),
-    /// The old primary is about to stop. Another standby must be able to take over.
+    /// The old primary is about to stop. A standby must be able to take over.
     Successor,
     /// The old primary is about to stop, and there is no other standby that could take over.
     Nobody,
 }
 
 impl Failover {
-    /// Waits until a standby could take over, and the old primary is streaming again. Nobody waits for a node that is about to
-    /// stop.
+    /// Waits until a standby could take over, and the old primary is streaming again, unless that is about to stop.
     pub(super) async fn verify(&self, run: &Run) -> Result<(), StepError> {
         let checked = run.checked()?;
         let new = &self
             .stop
             .new_primary(run)
             .ok_or_else(|| StepError::failed("the primary has not moved"))?;
+        let awaited = match self.is_leaving {
+            true if checked.has_spare => Awaited::Successor,
+            // Otherwise commits wait for the old primary, and its stop must release them as that of any standby does.
+            true if checked.manager.promotes_alone() && !checked.is_asynchronous => Awaited::Nobody,
+            _ => Awaited::Old(&checked.primary.name),
+        };
         let poller = Poller::new(run.options.verify_timeout, run.options.watch_interval);
         if let Some(record) = run.record_of(Stage::Verify.name()) {
             // The lock is released already. Nobody waits for this record.
@@ -46,14 +51,8 @@ impl Failover {
                         run.facts.lock().replaceable_at.get_or_insert_with(Instant::now);
                     }
                     let is_changed = checked.is_asynchronous && view.asynchronous.is_empty();
-                    let awaited = match (self.is_leaving, checked.has_spare) {
-                        (false, _) => Awaited::Old(&checked.primary.name),
-                        (true, true) => Awaited::Successor,
-                        (true, false) => Awaited::Nobody,
-                    };
                     missing(&view, awaited, &new.name).or_else(|| {
-                        (is_changed && awaited != Awaited::Nobody)
-                            .then(|| "replication is not asynchronous again".to_owned())
+                        is_changed.then(|| "replication is not asynchronous again".to_owned())
                     })
                 }
                 Ok(Err(finding)) => Some(finding.to_string()),
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_an_old_primary_that_stops() {
+    fn an_old_primary_that_stops_need_not_follow() {
         let mut view = after_move("async", "async", &[]);
         view.stopped = vec!["old".to_owned()];
         let waits = |view: &ClusterView| {
