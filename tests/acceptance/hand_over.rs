@@ -3,7 +3,7 @@
 use pgcm_testing::Says;
 
 use crate::{
-    docker::cluster::{Cluster, has_patroni},
+    docker::cluster::{Cluster, NODES, has_patroni},
     unnoticed::{Stopped, costs_no_error, run},
 };
 
@@ -18,6 +18,18 @@ async fn stop_manager(cluster: &Cluster, node: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_manager_is_stopped_on_the_primary() {
     costs_no_error("manager stopped on the primary", Stopped::Primary, stop_manager).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manager_is_stopped_on_the_primary_of_two_nodes() {
+    costs_no_error("manager stopped with two nodes", Stopped::Primary, async |cluster, node| {
+        let successor = cluster.next_primary().await;
+        let third = NODES.into_iter().find(|it| ![node, &successor].contains(it)).unwrap();
+        let _back = cluster.afterwards(third, &format!("systemctl start {}", manager()));
+        run(cluster, third, &format!("systemctl stop {}", manager())).await;
+        stop_manager(cluster, node).await;
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
