@@ -3,6 +3,7 @@
 //! Once a login to Postgres has failed, PgBouncer refuses every query, unless the database is paused. This never decides
 //! which node is the primary, and needs no etcd.
 
+mod evidence;
 mod fence;
 mod memory;
 pub(crate) mod probe;
