@@ -5,17 +5,19 @@
 //! PgBouncer used before pgcm came.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
     agent::{
         gate::SharedGate,
-        proxy::{outage::probe, route::Detour, supervise_web::SuperviseWeb},
+        proxy::{backoff::Backoff, outage::probe, route::Detour, supervise_web::SuperviseWeb},
     },
     manager::LockProbe,
     model::{ClusterView, LeaderLock, Primary, WrittenTimeline},
@@ -35,6 +37,8 @@ pub struct Finder {
     /// The HTTP port of supervise, for a cluster view that does not name one.
     web_port: Option<u16>,
     managers: LockProbe,
+    /// For the manager of each standby, by the name of its node.
+    standbys: Mutex<BTreeMap<String, Backoff>>,
     /// The address to fall back to while no node says that it is the primary: `proxy.floating-address`.
     floating: Option<IpAddr>,
 }
@@ -62,7 +66,7 @@ pub enum Answer {
 
 impl Finder {
     pub fn new(managers: LockProbe, web_port: Option<u16>, floating: Option<IpAddr>) -> Self {
-        Self { web_port, managers, floating }
+        Self { web_port, managers, standbys: Mutex::default(), floating }
     }
 
     /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
@@ -178,10 +182,31 @@ impl Finder {
         lock: Option<&LeaderLock>,
         node: &Primary,
     ) -> [Option<u32>; 2] {
-        let of_manager = self.ask_manager(lock, node);
+        let of_manager = self.ask_manager_of_standby(view, lock, node);
         <[_; 2]>::from(tokio::join!(self.ask_supervise(view, node), of_manager)).map(|answer| {
             answer.filter(|it| it.system_identifier == view.system_identifier).map(|it| it.timeline)
         })
+    }
+
+    /// The same as [`Self::ask_manager`], but spares a manager that is busy, or whose Postgres is still in recovery.
+    async fn ask_manager_of_standby(
+        &self,
+        view: &ClusterView,
+        lock: Option<&LeaderLock>,
+        node: &Primary,
+    ) -> Option<WrittenTimeline> {
+        let mut backoff = self.standbys.lock().get(&node.name).copied().unwrap_or_default();
+        lock.filter(|_| backoff.is_due(Instant::now(), Duration::ZERO))?;
+        if let Some(web) = self.web(view, node)
+            && web.is_writable().await == Some(false)
+        {
+            return None;
+        }
+        let asked = Instant::now();
+        let answer = self.ask_manager(lock, node).await;
+        backoff.note(asked, Instant::now());
+        self.standbys.lock().insert(node.name.clone(), backoff);
+        answer
     }
 
     async fn ask_manager(
@@ -217,6 +242,14 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
+    /// Serves the `routes`, and returns their port.
+    async fn serve(routes: Router) -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let port = listener.local_addr().expect("an address").port();
+        tokio::spawn(async move { axum::serve(listener, routes).await });
+        port
+    }
+
     /// A Postgres that asks for a password. Returns its port.
     async fn postgres() -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -243,17 +276,42 @@ mod tests {
         for (status, is_detour) in
             [(StatusCode::OK, false), (StatusCode::SERVICE_UNAVAILABLE, true)]
         {
-            let listener = TcpListener::bind((own, 0)).await.expect("a free port");
-            let port = listener.local_addr().expect("an address").port();
             let supervise = Router::new()
                 .route("/writable", get(|| async { "yes" }))
                 .route("/timeline", get(move || async move { (status, "7 4") }));
-            tokio::spawn(async move { axum::serve(listener, supervise).await });
+            let port = serve(supervise).await;
             let managers = LockProbe::new(&Config::default()).expect("a client");
             let silent_since = Instant::now().checked_sub(DETOUR_AFTER).expect("a time");
             let detour =
                 Finder::new(managers, Some(port), Some(own)).detour(&view, silent_since).await;
             assert_eq!(detour.is_some(), is_detour, "{status}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_manager_of_a_standby_is_spared_while_its_supervise_sees_no_promotion() {
+        let own = IpAddr::from([127, 0, 0, 1]);
+        let node = Primary { name: "pg02".to_owned(), address: own, timeline: 4 };
+        let view = ClusterView::new(node.clone(), Vec::new());
+        let promoted = r#"{"role": "primary", "timeline": 5, "database_system_identifier": "7"}"#;
+        for (writable, expected) in [
+            (StatusCode::SERVICE_UNAVAILABLE, None),
+            (StatusCode::OK, Some(5)),
+            (StatusCode::BAD_GATEWAY, Some(5)),
+        ] {
+            let routes = Router::new()
+                .route("/writable", get(move || async move { writable }))
+                .route("/primary", get(move || async move { promoted }));
+            let port = serve(routes).await;
+            let urls = [(node.name.clone(), format!("http://{own}:{port}"))].into();
+            let lock = LeaderLock { safe_after_answer_ms: 0, is_paused: false, urls };
+            let managers = LockProbe::new(&Config::default()).expect("a client");
+            let finder = Finder::new(managers, Some(port), None);
+            pgcm_testing::eventually("both answer in time", || async {
+                let answer = finder.ask_manager_of_standby(&view, Some(&lock), &node).await;
+                answer.map(|it| it.timeline) == expected
+            })
+            .await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod adoption;
 pub mod applied;
+mod backoff;
 pub mod checks;
 pub mod context;
 pub mod desired;

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::model::LockDeadline;
+use crate::{agent::proxy::backoff::Backoff, model::LockDeadline};
 
-/// Time between two checks of the primary while its supervise or its cluster manager answers.
+/// Time between two checks of the primary.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two checks of the primary while its supervise and cluster manager are silent, or it is fenced.
+/// The same shortly before a fence, and between two renewals of the fence.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(200);
+/// The least time between two questions whether maintenance mode has begun. Each costs a cluster manager a query.
+pub(super) const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 /// While supervise answers, the cluster manager is asked this often, to learn whether this machine can reach it.
 /// Until it has answered, the time between two requests only grows to this.
 const REACH_TEST_INTERVAL: Duration = Duration::from_secs(60);
@@ -24,8 +26,12 @@ pub(super) struct Evidence {
     pub has_reached_manager: bool,
     /// Whether cluster managers have reported maintenance mode since supervise fell silent. The value in etcd is older.
     pub is_paused: Option<bool>,
-    /// Neither the primary's machine nor another node has answered the last requests.
-    pub is_cut_off: bool,
+    /// The primary's machine has not answered the last attempts to connect.
+    pub is_machine_silent: bool,
+    /// Whether a node has answered the last question about maintenance mode.
+    has_reached_node: bool,
+    /// For those questions.
+    queries: Backoff,
 }
 
 impl Evidence {
@@ -49,6 +55,29 @@ impl Evidence {
         now >= last + wait.min(REACH_TEST_INTERVAL)
     }
 
+    /// Whether to ask about maintenance mode. `is_published`: the store says that it is on. Its end allows a promotion,
+    /// so no question is left out while it lasts.
+    pub(super) fn is_maintenance_query_due(&self, now: Instant, is_published: bool) -> bool {
+        self.is_paused.unwrap_or(is_published) || self.queries.is_due(now, QUERY_INTERVAL)
+    }
+
+    /// Notes whether the cluster managers have said that maintenance mode is on. `None` if none of them has answered.
+    pub(super) fn note_maintenance(
+        &mut self,
+        asked: Instant,
+        ended: Instant,
+        is_paused: Option<bool>,
+    ) {
+        self.queries.note(asked, ended);
+        (self.is_paused, self.has_reached_node) =
+            (is_paused.or(self.is_paused), is_paused.is_some());
+    }
+
+    /// Whether neither the primary's machine nor another node has answered the last requests.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_machine_silent && !self.has_reached_node
+    }
+
     /// Since when nobody on the primary answers. `None` also if its cluster manager has never been reached.
     pub(super) fn silent_since(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.has_reached_manager)?.silent_since()
@@ -62,6 +91,8 @@ impl Evidence {
         is_alive: Option<bool>,
         safe_after_answer: Duration,
     ) {
+        let was_silent = self.silent_since().is_some();
+        self.is_paused = self.is_paused.filter(|_| fences_in.is_none());
         if is_alive.is_some() {
             (self.first_asked, self.asked) = (self.first_asked.or(Some(asked)), Some(asked));
         }
@@ -78,6 +109,10 @@ impl Evidence {
             (Some(safe), deadline) => *deadline = Some(LockDeadline::new(asked + safe)),
             (None, Some(deadline)) => deadline.note_answer(asked, false),
             (None, None) => {}
+        }
+        if !was_silent && self.silent_since().is_some() {
+            // The next question goes to other nodes.
+            (self.queries, self.is_machine_silent) = (Backoff::default(), false);
         }
     }
 }
@@ -120,6 +155,35 @@ mod tests {
         polls.extend(due.map(|at| (at, None, Some(false))));
         assert_eq!(polls[1].0, 3);
         assert!(is_fenced(&polls));
+    }
+
+    #[test]
+    fn standbys_are_asked_seldom_unless_maintenance_mode_keeps_the_fence_away() {
+        let queries = |answer: Option<bool>, takes_ms: u64| {
+            let (begun, mut evidence, mut count) = (Instant::now(), Evidence::default(), 0);
+            for now in (0..150).map(|it| begun + SILENT_INTERVAL * it) {
+                if evidence.is_maintenance_query_due(now, false) {
+                    evidence.note_maintenance(now, now + Duration::from_millis(takes_ms), answer);
+                    count += 1;
+                }
+            }
+            count
+        };
+        assert_eq!(
+            [queries(Some(false), 0), queries(None, 500), queries(Some(true), 500)],
+            [15, 5, 150]
+        );
+    }
+
+    #[test]
+    fn the_other_nodes_are_asked_as_soon_as_the_primary_is_silent() {
+        let (now, safe, mut evidence) =
+            (Instant::now(), Duration::from_secs(7), Evidence::default());
+        evidence.note_maintenance(now, now, Some(false));
+        evidence.note(now, None, Some(true), safe);
+        assert!(!evidence.is_maintenance_query_due(now, false));
+        evidence.note(now, None, Some(false), safe);
+        assert!(evidence.is_maintenance_query_due(now, false));
     }
 
     #[test]

@@ -14,9 +14,10 @@ use tokio::time::sleep;
 use crate::{
     agent::proxy::{
         ProxyState,
+        backoff::Backoff,
         outage::{
             Cause, Outages,
-            evidence::{Evidence, POLL_INTERVAL, SILENT_INTERVAL},
+            evidence::{Evidence, POLL_INTERVAL, QUERY_INTERVAL, SILENT_INTERVAL},
             memory::Memory,
             probe::{self, Tripwire},
         },
@@ -33,11 +34,22 @@ struct Fence {
     has_failed: bool,
     /// This machine reaches no node, so no commit can be acknowledged. Transactions may survive such a gap in the network.
     is_cut_off: bool,
+    /// When the primary was last asked whether it has its lock again.
+    asked: Option<Instant>,
+    /// For asking the other nodes about maintenance mode.
+    others: Backoff,
 }
 
 impl Fence {
     fn new(begun: Instant, databases: &BTreeSet<String>) -> Self {
-        Self { begun, databases: databases.clone(), has_failed: false, is_cut_off: false }
+        Self {
+            begun,
+            databases: databases.clone(),
+            has_failed: false,
+            is_cut_off: false,
+            asked: None,
+            others: Backoff::default(),
+        }
     }
 }
 
@@ -90,7 +102,9 @@ impl Outages {
                 }
                 self.gather(&known, &mut evidence).await;
                 memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
-            } else if self.is_vouched_for(&known).await {
+            } else if let Some(standing) = fence
+                && self.is_vouched_for(&known, standing).await
+            {
                 memory.fenced.set(None);
                 self.lift(fence).await;
                 evidence = Evidence::default();
@@ -103,14 +117,15 @@ impl Outages {
                 warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
                     "event" => "proxy.fence.begin", "server" => %known.server);
                 *fence = Some(Fence {
-                    is_cut_off: evidence.is_cut_off,
+                    is_cut_off: evidence.is_cut_off(),
                     ..Fence::new(begun, &BTreeSet::new())
                 });
             }
             if let Some(fence) = fence {
                 self.keep_out(&known, fence, memory).await;
             }
-            let is_urgent = fence.is_some() || silent_since.is_some();
+            let is_urgent =
+                fence.is_some() || silent_since.is_some() && !evidence.can_wait(Instant::now());
             sleep(if is_urgent { SILENT_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
@@ -123,24 +138,21 @@ impl Outages {
     /// Updates the `evidence` with what the primary's supervise says, and the cluster managers if that is necessary.
     async fn gather(&self, leader: &Leader, evidence: &mut Evidence) {
         let (asked, was_silent) = (Instant::now(), evidence.silent_since().is_some());
-        // Only the other nodes know of maintenance mode if the primary is silent.
-        let of_managers = async || {
-            tokio::join!(
-                self.managers.is_alive(&leader.lock, &leader.name),
-                self.managers.is_paused(&leader.lock, &leader.name, |node| was_silent
-                    != (node == leader.name)),
-            )
-        };
-        evidence.is_cut_off = false;
-        let (fences_in, answers) = if was_silent || evidence.is_reach_test_due(asked) {
-            let is_silent = async { was_silent && probe::is_silent(leader.server).await };
-            let (fences_in, answers, is_silent) =
-                tokio::join!(self.fences_in(leader), of_managers(), is_silent);
-            evidence.is_cut_off = is_silent && answers.1.is_none();
-            (fences_in, Some(answers))
+        let is_alive = async || Some(self.managers.is_alive(&leader.lock, &leader.name).await);
+        let (fences_in, is_alive) = if was_silent {
+            let (fences_in, is_alive, is_machine_silent, ()) = tokio::join!(
+                self.fences_in(leader),
+                is_alive(),
+                probe::is_silent(leader.server),
+                self.ask_about_maintenance(leader, evidence),
+            );
+            evidence.is_machine_silent = is_machine_silent;
+            (fences_in, is_alive)
+        } else if evidence.is_reach_test_due(asked) {
+            tokio::join!(self.fences_in(leader), is_alive())
         } else {
             let fences_in = self.fences_in(leader).await;
-            let answers = match self.supervise(leader.server.ip()) {
+            let is_alive = match self.supervise(leader.server.ip()) {
                 _ if fences_in.is_some() => None,
                 // One in a container of its own never fences. But it publishes maintenance mode, which saves a query.
                 Some(web)
@@ -149,24 +161,45 @@ impl Outages {
                         && web.written_timeline().await.is_some() =>
                 {
                     evidence.is_paused = None;
-                    Some((self.managers.is_alive(&leader.lock, &leader.name).await, None))
+                    is_alive().await
                 }
-                _ => Some(of_managers().await),
+                _ => tokio::join!(is_alive(), self.ask_about_maintenance(leader, evidence)).0,
             };
-            (fences_in, answers)
+            (fences_in, is_alive)
         };
-        let (is_alive, is_paused) = answers.unzip();
-        evidence.is_paused =
-            is_paused.flatten().or(evidence.is_paused).filter(|_| fences_in.is_none());
         evidence.note(asked, fences_in, is_alive, leader.lock.safe_after_answer());
     }
 
+    /// Asks for maintenance mode, if that is due. Only the other nodes know of it if the `leader` is silent.
+    async fn ask_about_maintenance(&self, leader: &Leader, evidence: &mut Evidence) {
+        let (asked, is_silent) = (Instant::now(), evidence.silent_since().is_some());
+        if evidence.is_maintenance_query_due(asked, leader.lock.is_paused) {
+            let is_asked = |node: &str| is_silent != (node == leader.name);
+            let answer = self.managers.is_paused(&leader.lock, &leader.name, is_asked).await;
+            evidence.note_maintenance(asked, Instant::now(), answer);
+        }
+    }
+
     /// Whether clients may use the fenced `leader` again. An answer is not enough: its lock may be lost by now.
-    async fn is_vouched_for(&self, leader: &Leader) -> bool {
+    async fn is_vouched_for(&self, leader: &Leader, fence: &mut Fence) -> bool {
+        let asked = Instant::now();
+        if fence.asked.is_some_and(|at| asked < at + POLL_INTERVAL) {
+            return false;
+        }
+        fence.asked = Some(asked);
+        let is_paused = async {
+            if !fence.others.is_due(asked, QUERY_INTERVAL) {
+                return None;
+            }
+            let is_other = |node: &str| node != leader.name;
+            let answer = self.managers.is_paused(&leader.lock, &leader.name, is_other).await;
+            fence.others.note(asked, Instant::now());
+            answer
+        };
         let (has_lock, fences_in, is_paused) = tokio::join!(
             self.managers.has_lock(&leader.lock, &leader.name),
             self.fences_in(leader),
-            self.managers.is_paused(&leader.lock, &leader.name, |node| node != leader.name),
+            is_paused,
         );
         is_paused == Some(true) || has_lock.unwrap_or(fences_in.is_some_and(|it| !it.is_zero()))
     }

@@ -46,7 +46,7 @@ use crate::{
 const IDLE: Duration = Duration::from_secs(1);
 /// A [`Tripwire`] is replaced after this long, before Postgres' `authentication_timeout` ends it.
 const RENEWED: Duration = Duration::from_secs(30);
-/// Interval between two questions whether the primary is back.
+/// Interval between the first questions whether the primary is back.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a supervise is asked again that does not say whether its server accepts writes. It may be connecting.
 const UNKNOWN_LOOKS: u32 = 2;
@@ -318,9 +318,10 @@ impl Outages {
 
     /// Returns when `server` accepts clients, unless its supervise says that it has come back as a standby.
     async fn has_returned(&self, server: SocketAddr) {
-        let mut unknown = 0;
+        let (begun, mut unknown) = (Instant::now(), 0);
         loop {
-            sleep(POLL_INTERVAL).await;
+            // Each probe costs a Postgres in crash recovery a process, and all proxies send them.
+            sleep((begun.elapsed() / 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)).await;
             if !probe::is_there(server).await {
                 unknown = 0;
                 continue;
