@@ -32,6 +32,8 @@ use crate::{
 const STOPS_WITHIN: Duration = Duration::from_secs(15);
 /// The longest wait for clients to leave the node's pools for reads.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
+/// The primary has published the stop of a standby after this long.
+const VIEW_LAG: Duration = Duration::from_secs(3);
 
 /// The result of taking all clients away from a node whose Postgres is about to stop.
 #[derive(Debug)]
@@ -157,6 +159,24 @@ fn synchronous_wait(view: &ClusterView, usual: Duration) -> Duration {
     }
 }
 
+/// The `view` of the same primary once no `leaving` standby streams in it, or after `limit`. Otherwise clients would be
+/// held for a standby that has just stopped. One that streams on may have come back, so it counts.
+async fn view_after_stops(
+    store: &Store,
+    mut view: ClusterView,
+    leaving: &[String],
+    limit: Duration,
+) -> ClusterView {
+    let poller = Poller::new(limit, POLL_INTERVAL);
+    while view.streaming().any(|name| leaving.iter().any(|it| it == name)) && poller.again().await {
+        match store.view().await {
+            Ok(Some(newer)) if newer.primary == view.primary => view = newer,
+            _ => break,
+        }
+    }
+    view
+}
+
 /// Moves the primary if it is on `node`, and then waits until the readers have left. The `context` needs the [`options`] for
 /// this `limit`, and the caller cancels its `stop` after that time.
 ///
@@ -181,8 +201,10 @@ pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<Hande
         seen = store.view().await.unwrap_or_default().filter(is_primary);
     }
     if let Some(view) = seen {
+        let stopping = leaving::nodes(store).await.unwrap_or_default();
+        let view = view_after_stops(store, view, &stopping, VIEW_LAG.min(limit / 10)).await;
         let context = context.with(OperationOptions {
-            target: instead(&view, &leaving::nodes(store).await.unwrap_or_default()),
+            target: instead(&view, &stopping),
             synchronous_wait: synchronous_wait(&view, options.synchronous_wait),
             lender: holder(store).await.filter(|it| !it.concerns_clients()).map(|it| it.id),
             ..options.clone()
