@@ -21,6 +21,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     store::problems(config, &mut found);
     remote_postgres(config, &mut found);
     events(config, &mut found);
+    hook(config, &mut found);
     found
 }
 
@@ -91,6 +92,23 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         found.push(format!(
             "failover.pause-timeout ({}) must be less than failover.pause-expiry ({})",
             failover.pause_timeout, failover.pause_expiry
+        ));
+    }
+}
+
+/// Whether this `command` runs `pgcm before-stop`.
+pub fn is_stop_hook(command: &str) -> bool {
+    let mut words = command.split_whitespace();
+    words.next().is_some_and(|it| it.ends_with("/pgcm")) && words.next() == Some("before-stop")
+}
+
+fn hook(config: &Config, found: &mut Vec<String>) {
+    let command = &config.patroni.hook_command;
+    // `pgcm stop-hook remove` would not find any other command again.
+    if !is_stop_hook(command) || command.split_whitespace().any(|it| it == "--") {
+        found.push(format!(
+            "patroni.hook-command is `{command}`; give the path of pgcm, `before-stop` and its options, such as \
+             `/usr/local/bin/pgcm before-stop`"
         ));
     }
 }
@@ -247,6 +265,26 @@ fn events(config: &Config, found: &mut Vec<String>) {
                 "the timeout of `{program}` in [[events]] is {timeout}; for failover-requested it must be at most half \
                  of failover.health-check-timeout ({checks}), in which all checks must end"
             ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hook_that_could_not_be_removed_again_is_refused() {
+        for (command, expected) in [
+            ("/opt/pgcm before-stop --run-directory /tmp", 0),
+            ("/opt/pgcm", 1),
+            ("/opt/pgcm before-stop -- /opt/drain", 1),
+            ("", 1),
+        ] {
+            let (mut config, mut found) = (Config::default(), Vec::new());
+            config.patroni.hook_command = command.to_owned();
+            hook(&config, &mut found);
+            assert_eq!(found.len(), expected, "{command}");
         }
     }
 }

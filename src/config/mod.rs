@@ -170,6 +170,9 @@ section! {
         "poll-interval" poll_interval: Span = secs(2),
         /// Maximum time for each request to Patroni, except the one to move the primary.
         "request-timeout" request_timeout: Span = secs(3),
+        /// What `pgcm stop-hook install` makes Patroni run before it stops Postgres, unless it has pgcm's hook already.
+        /// Change it if Patroni finds pgcm at another path.
+        "hook-command" hook_command: String = "/usr/bin/pgcm before-stop".to_owned(),
     }
 }
 

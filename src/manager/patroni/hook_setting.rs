@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::{
-    config::Postgres,
+    config::{Postgres, check::is_stop_hook},
     manager::patroni::{
         answers::Dynamic,
         api::{Api, PatroniError},
@@ -15,8 +15,7 @@ use crate::{
     model::{Check, Finding},
 };
 
-/// What Patroni runs. Options may follow, and then another command.
-const COMMAND: &str = "/usr/bin/pgcm before-stop";
+/// Between the hook with its options, and another command that it runs.
 const SEPARATOR: &str = " -- ";
 const MEMORY: Duration = Duration::from_secs(30);
 
@@ -27,7 +26,11 @@ pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String
     let differ = install
         && api.cluster().await?.members.iter().any(|it| it.port.is_some_and(|it| it != port));
     let port = (!differ).then_some(port);
-    let new = if install { Some(installed(old.as_deref(), port)) } else { removed(old.as_deref()) };
+    let new = if install {
+        Some(installed(&api.hook_command, old.as_deref(), port))
+    } else {
+        removed(old.as_deref())
+    };
     if new != old {
         api.set_before_stop(new.as_deref()).await?;
     }
@@ -49,33 +52,39 @@ impl OwnFiles {
         let mut known = self.0.lock();
         known.take_if(|(read, _)| read.elapsed() >= MEMORY);
         let own = known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.as_ref();
-        missing(dynamic, own.and_then(Settings::before_stop), own.map(Settings::postgres_port))
+        missing(
+            &api.hook_command,
+            dynamic,
+            own.and_then(Settings::before_stop),
+            own.map(Settings::postgres_port),
+        )
     }
 }
 
 /// The member's Postgres has this `port`. `own` is the command in its own files.
-fn missing(dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Finding> {
+fn missing(hook: &str, dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Finding> {
     let command = own.or(dynamic.postgresql["before_stop"].as_str()).unwrap_or_default();
-    let ours = command.split(SEPARATOR).next().unwrap_or_default();
+    let ours = first_command(command);
     let mut options = ours.split([' ', '=']).skip_while(|it| *it != "--port");
     let called = options.nth(1).map_or(Some(Postgres::default().port), |it| it.parse().ok());
-    let acts = is_ours(ours) && (port.is_none() || called == port || ours.contains("--own-port"));
+    let acts =
+        is_stop_hook(ours) && (port.is_none() || called == port || ours.contains("--own-port"));
     let words = "Patroni does not run pgcm's hook, so `patronictl switchover` and `restart` cause client errors";
     let remedy = match own {
         Some(own) => format!(
             "this member's own file wins over pgcm's setting; write there: before_stop: {}",
-            installed(Some(own), port)
+            installed(hook, Some(own), port)
         ),
         None => "run: pgcm stop-hook install (it needs Patroni 3.0.3)".to_owned(),
     };
     (!acts).then(|| Check::Safeguards.warn(words, remedy))
 }
 
-/// The command with ours. An existing one is kept. `port` is that of Postgres, if all members have the same.
-pub(super) fn installed(old: Option<&str>, port: Option<u16>) -> String {
+/// The command with our `hook`. An existing one is kept. `port` is that of Postgres, if all members have the same.
+pub(super) fn installed(hook: &str, old: Option<&str>, port: Option<u16>) -> String {
     // Where an image has no room for pgcm, the operator has written its place and that of its socket.
-    let ours = old.filter(|it| is_ours(it)).and_then(|it| it.split(SEPARATOR).next());
-    let (mut words, mut kept) = (ours.unwrap_or(COMMAND).split_whitespace(), Vec::new());
+    let ours = old.filter(|it| is_stop_hook(it)).map(first_command);
+    let (mut words, mut kept) = (ours.unwrap_or(hook).split_whitespace(), Vec::new());
     while let Some(word) = words.next() {
         if word == "--port" {
             words.next();
@@ -95,15 +104,14 @@ pub(super) fn installed(old: Option<&str>, port: Option<u16>) -> String {
     command
 }
 
-/// Whether Patroni runs ours with this `command`.
-pub(super) fn is_ours(command: &str) -> bool {
-    let mut words = command.split_whitespace();
-    words.next().is_some_and(|it| it.ends_with("/pgcm")) && words.next() == Some("before-stop")
+/// The `command` without the one that it runs in turn.
+pub(super) fn first_command(command: &str) -> &str {
+    command.split(SEPARATOR).next().unwrap_or_default()
 }
 
 /// The command without ours.
 fn removed(old: Option<&str>) -> Option<String> {
-    let Some(ours) = old.filter(|it| is_ours(it)) else { return old.map(str::to_owned) };
+    let Some(ours) = old.filter(|it| is_stop_hook(it)) else { return old.map(str::to_owned) };
     ours.split_once(SEPARATOR).map(|(_, other)| other.to_owned())
 }
 
@@ -111,16 +119,19 @@ fn removed(old: Option<&str>) -> Option<String> {
 mod tests {
     use super::*;
 
+    const COMMAND: &str = "/usr/bin/pgcm before-stop";
+
     #[test]
     fn a_hook_that_is_set_but_would_not_act_is_missing() {
         let postgresql = serde_json::json!({"before_stop": format!("{COMMAND} -- /opt/drain")});
         let dynamic = Dynamic { postgresql, ..Dynamic::default() };
-        assert_eq!(missing(&dynamic, None, Some(5432)), None);
+        assert_eq!(missing(COMMAND, &dynamic, None, Some(5432)), None);
         assert!(
-            missing(&dynamic, None, Some(5433)).is_some(),
+            missing(COMMAND, &dynamic, None, Some(5433)).is_some(),
             "it would call the supervise of another port"
         );
-        let hidden = missing(&dynamic, Some("/opt/own"), Some(5432)).expect("a suggestion");
+        let hidden =
+            missing(COMMAND, &dynamic, Some("/opt/own"), Some(5432)).expect("a suggestion");
         assert!(
             hidden.remedy.ends_with("before_stop: /usr/bin/pgcm before-stop -- /opt/own"),
             "{hidden}"
@@ -130,25 +141,29 @@ mod tests {
     #[test]
     fn a_hook_in_another_place_stays_there() {
         let hook = "/pgdata/pgcm/pgcm before-stop --run-directory /tmp/pgcm";
-        assert_eq!(missing(&Dynamic::default(), Some(hook), Some(5432)), None);
-        assert_eq!(installed(Some(&format!("{hook} --port=5433")), Some(5432)), hook);
+        assert_eq!(missing(COMMAND, &Dynamic::default(), Some(hook), Some(5432)), None);
+        assert_eq!(installed(COMMAND, Some(&format!("{hook} --port=5433")), Some(5432)), hook);
         assert_eq!(removed(Some(hook)), None);
+        assert_eq!(
+            installed(hook, Some("/opt/drain"), Some(5432)),
+            format!("{hook} -- /opt/drain")
+        );
     }
 
     #[test]
     fn an_existing_command_survives() {
-        assert_eq!(installed(None, Some(5432)), COMMAND);
-        let both = installed(Some("/opt/drain -- fast"), Some(5432));
+        assert_eq!(installed(COMMAND, None, Some(5432)), COMMAND);
+        let both = installed(COMMAND, Some("/opt/drain -- fast"), Some(5432));
         assert_eq!(both, "/usr/bin/pgcm before-stop -- /opt/drain -- fast");
-        assert_eq!(installed(Some(&both), Some(5432)), both);
-        let other_port = installed(Some(&both), Some(5433));
+        assert_eq!(installed(COMMAND, Some(&both), Some(5432)), both);
+        let other_port = installed(COMMAND, Some(&both), Some(5433));
         assert_eq!(other_port, "/usr/bin/pgcm before-stop --port 5433 -- /opt/drain -- fast");
-        assert_eq!(installed(Some(&other_port), Some(5432)), both);
+        assert_eq!(installed(COMMAND, Some(&other_port), Some(5432)), both);
         for ours in [&both, &other_port] {
             assert_eq!(removed(Some(ours)).as_deref(), Some("/opt/drain -- fast"));
         }
-        assert_eq!(removed(Some(&installed(None, Some(5433)))), None);
-        assert_eq!(installed(None, None), "/usr/bin/pgcm before-stop --own-port");
+        assert_eq!(removed(Some(&installed(COMMAND, None, Some(5433)))), None);
+        assert_eq!(installed(COMMAND, None, None), "/usr/bin/pgcm before-stop --own-port");
         assert_eq!(removed(Some("/opt/drain")).as_deref(), Some("/opt/drain"));
     }
 }

@@ -15,8 +15,10 @@ data:
     {{- else }}
     {{- /* This operator allows no init container and no further emptyDir, and its /tmp is too small for the program. */}}
     {{- $hook := printf "%s/pgcm" $existing.dataPath }}
+    {{- $command := print $hook "/pgcm before-stop --run-directory /tmp/pgcm" }}
     {{- $tls := "/etc/patroni/~postgres-operator/patroni" }}
     {{- $variables := dict "HOOK_DIRECTORY" $hook "OUTLIVE_S" 30 "PGCM__POSTGRES__SOCKET_DIR" $existing.socketPath
+          "PGCM__PATRONI__HOOK_COMMAND" $command
           "PGCM__PATRONI__API" (printf "https://$(PGCM__NODE__NAME).%s-pods.%s.svc.cluster.local:8008" $existing.cluster .Release.Namespace)
           "PGCM__PATRONI__CA_FILE" (print $tls ".ca-roots") "PATRONI_KEY_SOURCE" (print $tls ".crt+key")
           "PGCM__PATRONI__CERT_FILE" "/run/pgcm/patroni.pem" "PGCM__PATRONI__KEY_FILE" "/run/pgcm/patroni.pem"
@@ -27,7 +29,7 @@ data:
       patroni:
         dynamicConfiguration: {{- include "pgcm.advice" . | nindent 10 }}
           postgresql:
-            before_stop: {{ $hook }}/pgcm before-stop --run-directory /tmp/pgcm
+            before_stop: {{ $command }}
       {{- with .Values.images.pullSecrets }}
       imagePullSecrets: {{- range . }}
         - name: {{ . }}

@@ -47,6 +47,8 @@ pub struct Api {
     delegate: Mutex<Weak<String>>,
     turn_of_delegate: Turn,
     pub(super) election: Option<ElectionGuard>,
+    /// The setting `hook-command`.
+    pub(super) hook_command: String,
 }
 
 impl Api {
@@ -87,6 +89,7 @@ impl Api {
             delegate: Mutex::default(),
             turn_of_delegate: Turn::default(),
             election: None,
+            hook_command: section.hook_command.clone(),
         })
     }
 

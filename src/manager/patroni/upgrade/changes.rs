@@ -3,14 +3,17 @@
 use pgcm_postgres::upgrade::slots::PREFIX;
 use serde_json::{Value, json};
 
-use crate::manager::{
-    patroni::{
-        hook_setting,
-        settings::{patch, split},
-    },
-    upgrade::{
-        RULE_MARK, Settings, archive,
-        layout::{Layout, Time},
+use crate::{
+    config::check::is_stop_hook,
+    manager::{
+        patroni::{
+            hook_setting,
+            settings::{patch, split},
+        },
+        upgrade::{
+            RULE_MARK, Settings, archive,
+            layout::{Layout, Time},
+        },
     },
 };
 
@@ -121,8 +124,13 @@ fn moved(own: &Value, layout: &Layout, time: Time) -> Vec<Change> {
 
 /// The hook for members at any port, if `command` has pgcm's. The operator's own part stays only if it `is_kept`.
 fn hook(command: &Value, is_kept: bool) -> Value {
-    match command.as_str().filter(|it| hook_setting::is_ours(it)) {
-        Some(ours) => hook_setting::installed(is_kept.then_some(ours), None).into(),
+    match command.as_str().filter(|it| is_stop_hook(it)) {
+        Some(ours) => hook_setting::installed(
+            hook_setting::first_command(ours),
+            is_kept.then_some(ours),
+            None,
+        )
+        .into(),
         None if is_kept => command.clone(),
         None => Value::Null,
     }

@@ -18,7 +18,7 @@ use pgcm_system::{
 use serde_json::{Value, json};
 
 use crate::{
-    config::Config,
+    config::{Config, check::is_stop_hook},
     machine::systemd::{self, systemctl},
     manager::{
         ManagerError,
@@ -242,7 +242,7 @@ async fn clean(site: &Site<'_>) -> Result<(), ManagerError> {
     }
     let member = Member::usual(site).await?;
     let restore_hook = async {
-        if member.api.before_stop().await?.is_some_and(|it| hook_setting::is_ours(&it)) {
+        if member.api.before_stop().await?.is_some_and(|it| is_stop_hook(&it)) {
             hook_setting::change(&member.api, site.layout.port, true).await?;
         }
         Ok::<_, ManagerError>(())
