@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 /// A request that takes this long shows a busy server, or has had no answer.
-const SLOW: Duration = Duration::from_millis(250);
+const SLOW: Duration = Duration::from_millis(400);
 /// The longest delay that slow requests cause.
 const LONGEST: Duration = Duration::from_secs(5);
 
@@ -26,7 +26,7 @@ impl Backoff {
     /// Notes a request, with or without an answer.
     pub(super) fn note(&mut self, asked: Instant, ended: Instant) {
         // An earlier outage says nothing about this one.
-        let earlier = self.slow_since.filter(|_| !self.is_due(asked, LONGEST));
+        let earlier = self.slow_since.filter(|_| !self.is_due(asked, 2 * LONGEST));
         self.slow_since = earlier.or(Some(asked)).filter(|_| ended - asked >= SLOW);
         let delay = self.slow_since.map(|since| (asked - since).min(LONGEST));
         self.next = Some(ended + delay.unwrap_or_default());

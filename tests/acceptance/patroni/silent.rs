@@ -111,6 +111,29 @@ async fn a_frozen_supervise_next_to_a_frozen_patroni_costs_no_commit() {
     loses_nothing(&[&format!("{FREEZE} pgcm-supervise")], BY_PROXY).await;
 }
 
+#[tokio::test]
+async fn a_fence_that_maintenance_mode_has_ended_returns_after_it() {
+    let cluster = Cluster::whole().await;
+    let _ttl = super::quick_loop(&cluster, 40).await;
+    let (old, begun_ms) = (cluster.primary().await, pgcm_system::clock::unix_ms());
+    let standby = cluster.next_primary().await;
+    // The proxy of that node would otherwise follow the next primary, with or without a fence.
+    let scripts = [STOP_SUPERVISE, "sleep 3", FREEZE, FROM_ETCD];
+    let _mended = break_node(&cluster, old, &scripts).await;
+    let logs = async |event: &str, times: usize| {
+        eventually_within(RECOVERY, event, async || {
+            cluster.logged(old, event, begun_ms).await.len() >= times
+        })
+        .await;
+    };
+    let resumed = cluster.afterwards(&standby, &patch(&json!({"pause": null})));
+    logs(BY_PROXY, 1).await;
+    cluster.shell(&standby, &patch(&json!({"pause": true}))).await;
+    logs("proxy.fence.end", 1).await;
+    drop(resumed);
+    logs(BY_PROXY, 2).await;
+}
+
 const KILL_PROXY: &str = "systemctl kill --signal=KILL pgcm-proxy";
 
 #[tokio::test]

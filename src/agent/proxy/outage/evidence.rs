@@ -8,8 +8,10 @@ use crate::{agent::proxy::backoff::Backoff, model::LockDeadline};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same shortly before a fence, and between two renewals of the fence.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(200);
-/// The least time between two questions whether maintenance mode has begun. Each costs a cluster manager a query.
-pub(super) const QUERY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two questions whether maintenance mode has begun. During an election, each costs a standby a login.
+pub(super) const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+/// A fence begins only after such a question that is not older than this.
+const LAST_QUERY: Duration = Duration::from_secs(1);
 /// While supervise answers, the cluster manager is asked this often, to learn whether this machine can reach it.
 /// Until it has answered, the time between two requests only grows to this.
 const REACH_TEST_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,6 +34,7 @@ pub(super) struct Evidence {
     has_reached_node: bool,
     /// For those questions.
     queries: Backoff,
+    queried: Option<Instant>,
 }
 
 impl Evidence {
@@ -55,10 +58,16 @@ impl Evidence {
         now >= last + wait.min(REACH_TEST_INTERVAL)
     }
 
-    /// Whether to ask about maintenance mode. `is_published`: the store says that it is on. Its end allows a promotion,
-    /// so no question is left out while it lasts.
+    /// Whether to ask about maintenance mode. `is_published`: the store says that it is on.
     pub(super) fn is_maintenance_query_due(&self, now: Instant, is_published: bool) -> bool {
-        self.is_paused.unwrap_or(is_published) || self.queries.is_due(now, QUERY_INTERVAL)
+        if self.is_paused.unwrap_or(is_published) {
+            // Its end allows a promotion at once.
+            return self.has_reached_node || self.queries.is_due(now, Duration::ZERO);
+        }
+        let is_near_fence =
+            |at: Instant| self.deadline.is_some_and(|it| it.is_over(at + LAST_QUERY));
+        self.queries.is_due(now, QUERY_INTERVAL)
+            || is_near_fence(now) && !self.queried.is_some_and(is_near_fence)
     }
 
     /// Notes whether the cluster managers have said that maintenance mode is on. `None` if none of them has answered.
@@ -69,6 +78,7 @@ impl Evidence {
         is_paused: Option<bool>,
     ) {
         self.queries.note(asked, ended);
+        self.queried = Some(asked);
         (self.is_paused, self.has_reached_node) =
             (is_paused.or(self.is_paused), is_paused.is_some());
     }
@@ -171,19 +181,27 @@ mod tests {
         };
         assert_eq!(
             [queries(Some(false), 0), queries(None, 500), queries(Some(true), 500)],
-            [15, 5, 150]
+            [6, 4, 150]
         );
     }
 
     #[test]
-    fn the_other_nodes_are_asked_as_soon_as_the_primary_is_silent() {
+    fn the_other_nodes_are_asked_when_the_silence_begins_and_once_before_the_fence() {
         let (now, safe, mut evidence) =
             (Instant::now(), Duration::from_secs(7), Evidence::default());
         evidence.note_maintenance(now, now, Some(false));
         evidence.note(now, None, Some(true), safe);
         assert!(!evidence.is_maintenance_query_due(now, false));
         evidence.note(now, None, Some(false), safe);
-        assert!(evidence.is_maintenance_query_due(now, false));
+        let asked = (0..=35).filter(|round| {
+            let now = now + SILENT_INTERVAL * *round;
+            let is_due = evidence.is_maintenance_query_due(now, false);
+            if is_due {
+                evidence.note_maintenance(now, now, Some(false));
+            }
+            is_due
+        });
+        assert_eq!(Vec::from_iter(asked), [0, 25, 30]);
     }
 
     #[test]

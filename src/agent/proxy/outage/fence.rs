@@ -40,6 +40,13 @@ struct Fence {
     others: Backoff,
 }
 
+/// Why no other node can be promoted.
+enum Guarantee {
+    /// The primary has its lock, or its supervise will stop it in time.
+    Lock,
+    Maintenance,
+}
+
 impl Fence {
     fn new(begun: Instant, databases: &BTreeSet<String>) -> Self {
         Self {
@@ -90,8 +97,11 @@ impl Outages {
             let published = self.proxy.borrow().leader.clone();
             known = published.filter(|it| it.server == known.server).unwrap_or(known);
             // If the machine answers first, the next answers are not those of the gap.
-            if let Some(fence) = fence.as_mut().filter(|it| it.is_cut_off) {
-                fence.is_cut_off = probe::is_silent(known.server).await;
+            if let Some(fence) = fence.as_mut().filter(|it| it.is_cut_off)
+                && !probe::is_silent(known.server).await
+            {
+                // Without new answers, the end of the gap would end the transactions.
+                (fence.is_cut_off, fence.asked, fence.others) = (false, None, Backoff::default());
             }
             if fence.is_none() {
                 // A cluster manager that exits accepts no connection. If proxies filled its short queue, the request of
@@ -103,11 +113,15 @@ impl Outages {
                 self.gather(&known, &mut evidence).await;
                 memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
             } else if let Some(standing) = fence
-                && self.is_vouched_for(&known, standing).await
+                && let Some(guarantee) = self.guarantee(&known, standing).await
             {
                 memory.fenced.set(None);
                 self.lift(fence).await;
-                evidence = Evidence::default();
+                match guarantee {
+                    Guarantee::Lock => evidence = Evidence::default(),
+                    // The primary may still be silent when that mode ends.
+                    Guarantee::Maintenance => evidence.is_paused = Some(true),
+                }
                 continue;
             }
             let is_paused = evidence.is_paused.unwrap_or(known.lock.is_paused);
@@ -180,11 +194,11 @@ impl Outages {
         }
     }
 
-    /// Whether clients may use the fenced `leader` again. An answer is not enough: its lock may be lost by now.
-    async fn is_vouched_for(&self, leader: &Leader, fence: &mut Fence) -> bool {
+    /// Why clients may use the fenced `leader` again, if so. An answer is not enough: its lock may be lost by now.
+    async fn guarantee(&self, leader: &Leader, fence: &mut Fence) -> Option<Guarantee> {
         let asked = Instant::now();
         if fence.asked.is_some_and(|at| asked < at + POLL_INTERVAL) {
-            return false;
+            return None;
         }
         fence.asked = Some(asked);
         let is_paused = async {
@@ -201,7 +215,10 @@ impl Outages {
             self.fences_in(leader),
             is_paused,
         );
-        is_paused == Some(true) || has_lock.unwrap_or(fences_in.is_some_and(|it| !it.is_zero()))
+        if has_lock.unwrap_or(fences_in.is_some_and(|it| !it.is_zero())) {
+            return Some(Guarantee::Lock);
+        }
+        is_paused?.then_some(Guarantee::Maintenance)
     }
 
     /// Holds the databases at the `leader`, and ends their transactions. After the limit, waiting clients get errors.

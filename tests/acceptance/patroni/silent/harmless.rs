@@ -143,6 +143,8 @@ async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
     let has_logged = async |event| !cluster.logged("app01", event, begun_ms).await.is_empty();
     eventually_within(RECOVERY, "the lock may have expired", async || has_logged(BY_PROXY).await)
         .await;
+    // The gap must also outlast the first questions of the fence.
+    sleep(Duration::from_secs(2)).await;
     drop(gap);
     eventually("the primary is safe again", async || has_logged("proxy.fence.end").await).await;
     assert!(open.commits().await, "the proxy has ended the transaction");
