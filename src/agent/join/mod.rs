@@ -5,10 +5,7 @@
 
 mod abandoned;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use pgcm_system::{clock, error::chain};
 use slog::{Logger, info, warn};
@@ -17,7 +14,7 @@ use tokio::sync::watch;
 use crate::{
     agent::{
         pause::{PauseError, Pauser, book::Claim},
-        proxy::follow::Follower,
+        proxy::follow::{FollowError, Follower},
     },
     model::{Attempt, Change, HISTORY, LOCK, MASTER, Phase, RUNNING, Registration},
     store::{Store, StoreError, lock},
@@ -182,16 +179,17 @@ impl Joining {
 
     /// Resumes clients once PgBouncer follows the primary, in this `cluster` if one is named. The pause's expiry bounds the wait.
     async fn follow_and_resume(&self, claim: &Claim, cluster: &str, master: Option<&str>) {
-        let is_ours = || self.is_held(claim);
-        let until = Instant::now() + self.pauser.ceiling();
         if let Some(address) = master.and_then(|master| master.parse().ok()) {
-            while is_ours() && Instant::now() < until {
-                if self.follower.follow_in(cluster, address, POLL_INTERVAL).await.is_ok() {
-                    break;
-                }
+            let mut status = self.pauser.status();
+            let ends = async {
+                status.wait_for(|it| it.attempt.as_ref() != Some(&claim.attempt)).await.is_ok()
+            };
+            tokio::select! {
+                Ok(()) | Err(FollowError::Late { .. }) = self.follower.follow_in(cluster, address, self.pauser.ceiling()) => {}
+                _ = ends => {}
             }
         }
-        if is_ours() {
+        if self.is_held(claim) {
             // If a newer attempt has taken over the pause, this call fails, and the pause continues.
             let _ = self.pauser.resume(claim).await;
         }

@@ -1,7 +1,7 @@
-//! Keeps many proxies from overloading a cluster manager. No IO.
+//! Keeps many proxies from overloading a server. No IO.
 //!
-//! All proxies ask at the same time, when the primary is silent. A manager also works on requests that their clients
-//! have given up. At a fixed rate it would never catch up, and its supervise could not publish the new primary.
+//! All proxies ask at the same time, when the primary is silent. A cluster manager also works on requests that their
+//! clients have given up. At a fixed rate it would never catch up, and its supervise could not publish the new primary.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 const SLOW: Duration = Duration::from_millis(400);
 /// The longest delay that slow requests cause.
 const LONGEST: Duration = Duration::from_secs(5);
+
+/// The interval of a poll for which clients have `waited` this long. It adds at most a tenth, or the `least`, to their wait.
+pub(super) fn growing(waited: Duration, least: Duration) -> Duration {
+    (waited / 10).min(Duration::from_millis(500)).max(least)
+}
 
 /// Tells when a request may be repeated. The delay doubles while requests are slow, and ends with the first quick one.
 #[derive(Debug, Clone, Copy, Default)]

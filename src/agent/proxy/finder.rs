@@ -182,26 +182,27 @@ impl Finder {
         lock: Option<&LeaderLock>,
         node: &Primary,
     ) -> [Option<u32>; 2] {
-        let of_manager = self.ask_manager_of_standby(view, lock, node);
-        <[_; 2]>::from(tokio::join!(self.ask_supervise(view, node), of_manager)).map(|answer| {
+        let ours = |answer: Option<WrittenTimeline>| {
             answer.filter(|it| it.system_identifier == view.system_identifier).map(|it| it.timeline)
-        })
+        };
+        let is_writable = async { lock.and(self.web(view, node))?.is_writable().await };
+        let (said, is_writable) = tokio::join!(self.ask_supervise(view, node), is_writable);
+        let of_supervise = ours(said);
+        // Its manager has an election to win, so it is asked only for what supervise does not say.
+        if is_writable == Some(false) || of_supervise > Some(view.primary.timeline) {
+            return [of_supervise, None];
+        }
+        [of_supervise, ours(self.ask_manager_of_standby(lock, node).await)]
     }
 
-    /// The same as [`Self::ask_manager`], but spares a manager that is busy, or whose Postgres is still in recovery.
+    /// The same as [`Self::ask_manager`], with a [`Backoff`].
     async fn ask_manager_of_standby(
         &self,
-        view: &ClusterView,
         lock: Option<&LeaderLock>,
         node: &Primary,
     ) -> Option<WrittenTimeline> {
         let mut backoff = self.standbys.lock().get(&node.name).copied().unwrap_or_default();
         lock.filter(|_| backoff.is_due(Instant::now(), Duration::ZERO))?;
-        if let Some(web) = self.web(view, node)
-            && web.is_writable().await == Some(false)
-        {
-            return None;
-        }
         let asked = Instant::now();
         let answer = self.ask_manager(lock, node).await;
         backoff.note(asked, Instant::now());
@@ -292,7 +293,8 @@ mod tests {
     async fn the_manager_of_a_standby_is_spared_while_its_supervise_sees_no_promotion() {
         let own = IpAddr::from([127, 0, 0, 1]);
         let node = Primary { name: "pg02".to_owned(), address: own, timeline: 4 };
-        let view = ClusterView::new(node.clone(), Vec::new());
+        let mut view = ClusterView::new(node.clone(), Vec::new());
+        view.system_identifier = "7".to_owned();
         let promoted = r#"{"role": "primary", "timeline": 5, "database_system_identifier": "7"}"#;
         for (writable, expected) in [
             (StatusCode::SERVICE_UNAVAILABLE, None),
@@ -308,8 +310,7 @@ mod tests {
             let managers = LockProbe::new(&Config::default()).expect("a client");
             let finder = Finder::new(managers, Some(port), None);
             pgcm_testing::eventually("both answer in time", || async {
-                let answer = finder.ask_manager_of_standby(&view, Some(&lock), &node).await;
-                answer.map(|it| it.timeline) == expected
+                finder.timelines(&view, Some(&lock), &node).await == [None, expected]
             })
             .await;
         }

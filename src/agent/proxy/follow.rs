@@ -2,12 +2,15 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until},
+};
 
-use crate::agent::proxy::ProxyState;
+use crate::agent::proxy::{ProxyState, backoff};
 
-/// How often etcd and PgBouncer are checked while a caller waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How often etcd and PgBouncer are checked when a caller begins to wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
@@ -46,17 +49,21 @@ impl Follower {
     ) -> Result<(), FollowError> {
         let mut seen = "no file was rendered yet".to_owned();
         let watching = async {
-            let mut state = self.state.clone();
+            let (mut state, begun) = (self.state.clone(), Instant::now());
+            let mut next = begun;
             loop {
                 match Self::look(&state.borrow_and_update(), cluster, address) {
                     None => return Ok(()),
                     Some(other) => seen = other,
                 }
-                // Makes the render loop read etcd and PgBouncer at once.
-                self.wake.notify_one();
+                // Each pass of the render loop changes the state, so waking it for each change would never let it rest.
+                if Instant::now() >= next {
+                    self.wake.notify_one();
+                    next = Instant::now() + backoff::growing(begun.elapsed(), POLL_INTERVAL);
+                }
                 tokio::select! {
                     changed = state.changed() => changed.map_err(|_| FollowError::Stopping)?,
-                    () = tokio::time::sleep(POLL_INTERVAL) => {}
+                    () = sleep_until(next) => {}
                 }
             }
         };
@@ -79,5 +86,29 @@ impl Follower {
         };
         let trouble = state.trouble().map(|trouble| format!(" ({trouble})"));
         Some(wrong + &trouble.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_wait_does_not_keep_the_store_busy() {
+        let (state, wake) = (watch::Sender::<ProxyState>::default(), Arc::new(Notify::new()));
+        let follower = Follower::new(state.subscribe(), Arc::clone(&wake));
+        let render_loop = async {
+            loop {
+                wake.notified().await;
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                state.send_modify(|it| it.read_unix_ms += 1);
+            }
+        };
+        tokio::select! {
+            () = render_loop => {}
+            followed = follower.follow([10, 0, 0, 1].into(), Duration::from_secs(20)) => assert!(followed.is_err()),
+        }
+        let reads = state.borrow().read_unix_ms;
+        assert!((40..100).contains(&reads), "{reads}");
     }
 }

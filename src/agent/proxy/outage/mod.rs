@@ -30,7 +30,7 @@ use crate::{
     agent::{
         pause::{PauseError, Pauser},
         proxy::{
-            ProxyState,
+            ProxyState, backoff,
             destinations::Destinations,
             outage::{
                 memory::Memory,
@@ -321,7 +321,7 @@ impl Outages {
         let (begun, mut unknown) = (Instant::now(), 0);
         loop {
             // Each probe costs a Postgres in crash recovery a process, and all proxies send them.
-            sleep((begun.elapsed() / 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)).await;
+            sleep(backoff::growing(begun.elapsed(), POLL_INTERVAL)).await;
             if !probe::is_there(server).await {
                 unknown = 0;
                 continue;
