@@ -143,16 +143,20 @@ pub async fn until_no_failover(store: &Store) {
     }
 }
 
-/// A standby that stays, to be promoted instead of the usual target if that is among the `leaving` nodes.
+/// A standby that stays, to be promoted instead of the usual target if that is among the `leaving` nodes, or gone.
 fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
-    view.next_primary().filter(|it| leaving.contains(&it.name))?;
-    view.promotable().find(|name| !leaving.iter().any(|it| it == name)).map(str::to_owned)
+    if view.next_primary().is_some_and(|it| !leaving.contains(&it.name)) {
+        return None;
+    }
+    view.possible_successors().find(|name| !leaving.iter().any(|it| it == name)).map(str::to_owned)
 }
 
 /// How long clients wait for a synchronous standby after the move. With two nodes that would be the one that stops.
 fn synchronous_wait(view: &ClusterView, usual: Duration) -> Duration {
+    let may_be_synchronous =
+        view.standbys.iter().filter(|it| it.state == "streaming" && it.sync_state != "async");
     // An asynchronous cluster is synchronous only for the move, and gets its own mode back once both nodes run.
-    if view.streaming().count() > 1 || !view.asynchronous.is_empty() {
+    if may_be_synchronous.count() > 1 || !view.asynchronous.is_empty() {
         usual
     } else {
         Duration::ZERO
@@ -204,7 +208,7 @@ pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<Hande
         let stopping = leaving::nodes(store).await.unwrap_or_default();
         let view = view_after_stops(store, view, &stopping, VIEW_LAG.min(limit / 10)).await;
         let context = context.with(OperationOptions {
-            target: instead(&view, &stopping),
+            target: instead(&view, &leaving::nodes(store).await.unwrap_or(stopping)),
             synchronous_wait: synchronous_wait(&view, options.synchronous_wait),
             lender: holder(store).await.filter(|it| !it.concerns_clients()).map(|it| it.id),
             ..options.clone()
@@ -249,6 +253,7 @@ mod tests {
     fn clients_do_not_wait_until_the_node_that_stops_is_synchronous() {
         let (mut view, usual) = (three_nodes("potential"), Duration::from_secs(5));
         assert_eq!(synchronous_wait(&view, usual), usual);
+        assert_eq!(synchronous_wait(&three_nodes("async"), usual), Duration::ZERO);
         view.standbys.pop();
         assert_eq!(synchronous_wait(&view, usual), Duration::ZERO);
     }
@@ -262,6 +267,8 @@ mod tests {
         assert_eq!(target(&view, "pg01 pg03"), None);
         assert_eq!(target(&view, "pg01 pg02").as_deref(), Some("pg03"));
         assert_eq!(target(&view, "pg01 pg02 pg03"), None);
+        view.standbys.remove(0);
+        assert_eq!(target(&view, "pg01").as_deref(), Some("pg03"));
         view.unfit.push("pg03".to_owned());
         assert_eq!(target(&view, "pg01 pg02"), None);
     }

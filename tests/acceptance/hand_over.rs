@@ -20,16 +20,29 @@ async fn the_manager_is_stopped_on_the_primary() {
     costs_no_error("manager stopped on the primary", Stopped::Primary, stop_manager).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_manager_is_stopped_on_the_primary_of_two_nodes() {
-    costs_no_error("manager stopped with two nodes", Stopped::Primary, async |cluster, node| {
+/// Stops the manager on a standby, which `is_synchronous` or not, and at once on the primary.
+async fn stop_two_managers(how: &str, is_synchronous: bool) {
+    costs_no_error(how, Stopped::Primary, async |cluster, node| {
         let successor = cluster.next_primary().await;
-        let third = NODES.into_iter().find(|it| ![node, &successor].contains(it)).unwrap();
-        let _back = cluster.afterwards(third, &format!("systemctl start {}", manager()));
-        run(cluster, third, &format!("systemctl stop {}", manager())).await;
+        let first = NODES
+            .into_iter()
+            .find(|it| *it != node && (*it == successor) == is_synchronous)
+            .unwrap();
+        let _back = cluster.afterwards(first, &format!("systemctl start {}", manager()));
+        run(cluster, first, &format!("systemctl stop {}", manager())).await;
         stop_manager(cluster, node).await;
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manager_is_stopped_on_the_primary_of_two_nodes() {
+    stop_two_managers("manager stopped with two nodes", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manager_is_stopped_on_the_primary_just_after_its_successor() {
+    stop_two_managers("manager stopped after the successor", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
