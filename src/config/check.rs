@@ -105,9 +105,10 @@ pub fn is_stop_hook(command: &str) -> bool {
 fn hook(config: &Config, found: &mut Vec<String>) {
     let command = &config.patroni.hook_command;
     // `pgcm stop-hook remove` would not find any other command again.
-    if !is_stop_hook(command) || command.split_whitespace().any(|it| it == "--") {
+    let is_plain = command.starts_with('/') && !command.contains(['"', '\'', '\\']);
+    if !is_plain || !is_stop_hook(command) || command.split_whitespace().any(|it| it == "--") {
         found.push(format!(
-            "patroni.hook-command is `{command}`; give the path of pgcm, `before-stop` and its options, such as \
+            "patroni.hook-command is `{command}`; give the absolute path of pgcm and `before-stop`, without quotes, as in \
              `/usr/local/bin/pgcm before-stop`"
         ));
     }
@@ -279,6 +280,7 @@ mod tests {
             ("/opt/pgcm before-stop --run-directory /tmp", 0),
             ("/opt/pgcm", 1),
             ("/opt/pgcm before-stop -- /opt/drain", 1),
+            ("./pgcm before-stop", 1),
             ("", 1),
         ] {
             let (mut config, mut found) = (Config::default(), Vec::new());

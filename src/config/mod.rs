@@ -171,7 +171,7 @@ section! {
         /// Maximum time for each request to Patroni, except the one to move the primary.
         "request-timeout" request_timeout: Span = secs(3),
         /// What `pgcm stop-hook install` makes Patroni run before it stops Postgres, unless it has pgcm's hook already.
-        /// Change it if Patroni finds pgcm at another path.
+        /// Change it if Patroni finds pgcm at another path, on all nodes alike. pgcm adds `--port` itself.
         "hook-command" hook_command: String = "/usr/bin/pgcm before-stop".to_owned(),
     }
 }
