@@ -223,7 +223,7 @@ impl Proxy {
 
     /// One pass of the loop: finds the primary, writes the files, makes PgBouncer follow, and tests changed templates.
     async fn reconcile(&mut self) {
-        let read = self.read().await;
+        let read = self.read_unless_silent().await;
         let read = self.or_found(read);
         let read = self.or_floating(read);
         if !self.follows_nodes() {

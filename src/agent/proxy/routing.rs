@@ -37,6 +37,8 @@ pub(super) struct Routing {
     kept: Option<Route>,
     writers: Writers,
     clients_seen: Option<Instant>,
+    /// After a failed read, the store counts as silent for as long again as that read took.
+    store_silent_until: Option<Instant>,
     /// `observed_at` of the view in etcd when PgBouncer began to use the floating address.
     published_before_detour: Option<String>,
     /// The primary of the passive cluster in a major upgrade. A load balancer may ask that cluster's manager.
@@ -81,6 +83,18 @@ impl Proxy {
             }
             std::future::pending().await
         }
+    }
+
+    /// Reads the store, unless it has just been silent and the nodes name the primary. PgBouncer may need several passes to
+    /// follow them, and clients would wait for the store's time limit in each.
+    pub(super) async fn read_unless_silent(&mut self) -> Option<(Desired, Followed)> {
+        let asked = Instant::now();
+        if self.follows_nodes() && self.routing.store_silent_until.is_some_and(|it| asked < it) {
+            return None;
+        }
+        let read = self.read().await;
+        self.routing.store_silent_until = read.is_none().then(|| asked + 2 * asked.elapsed());
+        read
     }
 
     /// What was `read` from etcd, unless the nodes have named a newer primary.

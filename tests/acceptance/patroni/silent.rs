@@ -3,9 +3,9 @@
 mod essential;
 mod harmless;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use pgcm_testing::{Says, eventually, eventually_within};
+use pgcm_testing::{Says, eventually, eventually_within, goal};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -141,14 +141,39 @@ async fn a_proxy_that_crashes_too_still_knows_the_primary_without_etcd() {
     loses_nothing(&[STOP_SUPERVISE, FROM_ETCD, KILL, KILL_PROXY], BY_PROXY).await;
 }
 
-/// The proxy on the old primary has no etcd, so it never hears of the new one.
+#[tokio::test]
+async fn a_proxy_that_starts_without_etcd_leads_fenced_clients_to_the_new_primary() {
+    let cluster = Cluster::whole().await;
+    let _ttl = short_ttl(&cluster).await;
+    let (old, new) = (cluster.primary().await, cluster.next_primary().await);
+    let _mended =
+        break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
+    is_replaced(&cluster, old).await;
+    let (address, begun) = (cluster.address(&new).await, Instant::now());
+    cluster.shell(old, KILL_PROXY).await;
+    let server = eventually("a client is served", async || {
+        Some(server_of_a_new_client(&cluster, old).await).filter(|it| !it.is_empty())
+    })
+    .await;
+    assert_eq!(server, address);
+    goal(
+        "clients continue after a crash of their proxy without etcd",
+        begun.elapsed(),
+        Duration::from_secs(15),
+    );
+}
+
+/// The proxy on the old primary reaches neither etcd nor the other nodes, so it never hears of the new primary.
 #[tokio::test]
 async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_let_them_in() {
     let cluster = Cluster::whole().await;
     let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
     let old = cluster.primary().await;
+    let from_nodes =
+        "iptables -w 10 -A OUTPUT ! -o lo -p tcp -m multiport --dports 8008,9446 -j DROP";
     let _mended =
-        break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
+        break_node(&cluster, old, &[FROM_ETCD, from_nodes, &format!("{FREEZE} pgcm-supervise")])
+            .await;
     is_replaced(&cluster, old).await;
     // The fence outlasts a crash of the proxy.
     cluster.shell(old, KILL_PROXY).await;
