@@ -35,10 +35,12 @@ pub(super) struct Evidence {
     /// For those questions.
     queries: Backoff,
     queried: Option<Instant>,
+    /// When a node last said that maintenance mode is on.
+    paused_at: Option<Instant>,
 }
 
 impl Evidence {
-    /// The evidence with which a proxy starts after a crash: the leader lock may expire at any moment.
+    /// The evidence after a crash of the proxy, or after a fence: the leader lock may expire at any moment.
     pub(super) fn recalled() -> Self {
         let now = Instant::now();
         let deadline = Some(LockDeadline::new(now));
@@ -61,8 +63,8 @@ impl Evidence {
     /// Whether to ask about maintenance mode. `is_published`: the store says that it is on.
     pub(super) fn is_maintenance_query_due(&self, now: Instant, is_published: bool) -> bool {
         if self.is_paused.unwrap_or(is_published) {
-            // Its end allows a promotion at once.
-            return self.has_reached_node || self.queries.is_due(now, Duration::ZERO);
+            // Its end allows a promotion at once, and a standby that is being promoted answers slowly.
+            return true;
         }
         let is_near_fence =
             |at: Instant| self.deadline.is_some_and(|it| it.is_over(at + LAST_QUERY));
@@ -79,6 +81,9 @@ impl Evidence {
     ) {
         self.queries.note(asked, ended);
         self.queried = Some(asked);
+        if is_paused == Some(true) {
+            self.paused_at = Some(asked);
+        }
         (self.is_paused, self.has_reached_node) =
             (is_paused.or(self.is_paused), is_paused.is_some());
     }
@@ -86,6 +91,11 @@ impl Evidence {
     /// Whether neither the primary's machine nor another node has answered the last requests.
     pub(super) fn is_cut_off(&self) -> bool {
         self.is_machine_silent && !self.has_reached_node
+    }
+
+    /// Since when clients may have waited for the silent primary. They have worked with it during maintenance mode.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        Some(self.silent_since()?).max(self.paused_at)
     }
 
     /// Since when nobody on the primary answers. `None` also if its cluster manager has never been reached.
@@ -202,6 +212,18 @@ mod tests {
             is_due
         });
         assert_eq!(Vec::from_iter(asked), [0, 25, 30]);
+    }
+
+    #[test]
+    fn the_end_of_maintenance_mode_is_not_missed_and_begins_a_new_hold() {
+        let (begun, mut evidence) = (Instant::now(), Evidence::recalled());
+        let at = |second| begun + Duration::from_secs(second);
+        evidence.note(begun, None, Some(false), Duration::ZERO);
+        for second in 0..100 {
+            assert!(evidence.is_maintenance_query_due(at(second), false));
+            evidence.note_maintenance(at(second), at(second + 1), (second <= 90).then_some(true));
+        }
+        assert_eq!(evidence.waiting_since(), Some(at(90)));
     }
 
     #[test]

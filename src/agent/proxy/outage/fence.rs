@@ -118,14 +118,15 @@ impl Outages {
                 memory.fenced.set(None);
                 self.lift(fence).await;
                 match guarantee {
-                    Guarantee::Lock => evidence = Evidence::default(),
+                    // The primary may fall silent again at once.
+                    Guarantee::Lock => evidence = Evidence::recalled(),
                     // The primary may still be silent when that mode ends.
                     Guarantee::Maintenance => evidence.is_paused = Some(true),
                 }
                 continue;
             }
             let is_paused = evidence.is_paused.unwrap_or(known.lock.is_paused);
-            let silent_since = evidence.silent_since().filter(|_| !is_paused);
+            let silent_since = evidence.waiting_since().filter(|_| !is_paused);
             let is_over = evidence.deadline.is_some_and(|it| it.is_over(Instant::now()));
             if let Some(begun) = silent_since.filter(|_| is_over && fence.is_none()) {
                 warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
