@@ -153,10 +153,8 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
 
 /// How long clients wait for a synchronous standby after the move. With two nodes that would be the one that stops.
 fn synchronous_wait(view: &ClusterView, usual: Duration) -> Duration {
-    let may_be_synchronous =
-        view.standbys.iter().filter(|it| it.state == "streaming" && it.sync_state != "async");
     // An asynchronous cluster is synchronous only for the move, and gets its own mode back once both nodes run.
-    if may_be_synchronous.count() > 1 || !view.asynchronous.is_empty() {
+    if view.streaming().count() > 1 || !view.asynchronous.is_empty() {
         usual
     } else {
         Duration::ZERO
@@ -253,7 +251,8 @@ mod tests {
     fn clients_do_not_wait_until_the_node_that_stops_is_synchronous() {
         let (mut view, usual) = (three_nodes("potential"), Duration::from_secs(5));
         assert_eq!(synchronous_wait(&view, usual), usual);
-        assert_eq!(synchronous_wait(&three_nodes("async"), usual), Duration::ZERO);
+        // Patroni makes a member with `nofailover` synchronous if it has no other.
+        assert_eq!(synchronous_wait(&three_nodes("async"), usual), usual);
         view.standbys.pop();
         assert_eq!(synchronous_wait(&view, usual), Duration::ZERO);
     }

@@ -49,7 +49,7 @@ impl Profile for Patroni {
                  it could not".into()
             }
             Advice::HandOver => "systemctl enable --now pgcm-hand-over@patroni (after the @ is the unit of Patroni)".into(),
-            Advice::Alone => "clients wait, at most synchronous-wait; a hand-over does not hold them for the node that stops".into(),
+            Advice::Alone => "clients wait, at most synchronous-wait; a hand-over with two nodes does not hold them".into(),
             Advice::RequestLeft(_) => {
                 "Patroni carries it out or drops it after about 20 s, or twice its loop_wait if that is longer".into()
             }
