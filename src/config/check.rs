@@ -104,7 +104,7 @@ pub fn is_stop_hook(command: &str) -> bool {
 
 fn hook(config: &Config, found: &mut Vec<String>) {
     let command = &config.patroni.hook_command;
-    // `pgcm stop-hook remove` would not find any other command again.
+    // Patroni could not run some other commands, and `pgcm stop-hook remove` would not find the rest again.
     let is_plain = command.starts_with('/') && !command.contains(['"', '\'', '\\']);
     if !is_plain || !is_stop_hook(command) || command.split_whitespace().any(|it| it == "--") {
         found.push(format!(
