@@ -276,7 +276,17 @@ add_pgcm_as_told() {
   for node in "${pg_nodes[@]:1}"; do expect 0 "$node" join "$node_token" "${options[@]}"; done
   ! grep -q 'pgcm load-balancer' <<< "$said" || is_told=1
   for node in ${is_told:+"${pg_nodes[@]}"}; do expect 0 "$node" load-balancer; done
-  for node in "${apps[@]}"; do expect 0 "$node" join "$app_token"; done
+  for node in "${apps[@]}"; do
+    expect 0 "$node" join "$app_token"
+    change_haproxy_as_told "$node"
+  done
+}
+
+# Runs the command for HAProxy that pgcm has just printed on this machine, if there is one.
+change_haproxy_as_told() {
+  local words
+  read -ra words <<< "$(sed -n 's/^pgcm \(load-balancer\)/\1/p' <<< "$said")"
+  [ ${#words[@]} = 0 ] || expect 0 "$1" "${words[@]}"
 }
 
 # Runs the commands for an etcd that pgcm has just printed. The image has the packages.

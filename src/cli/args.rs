@@ -93,7 +93,8 @@ pub enum Command {
     /// Let this machine's HAProxy keep its clients connected when the primary moves
     ///
     /// New clients still go to the PgBouncer on the primary's node. They are disconnected only if that PgBouncer is gone.
-    /// Run it when all nodes have joined. It needs no configuration of pgcm. Exit codes: as for `pgcm init`.
+    /// A new reader whose standby has stopped goes to another one. Run it when all nodes have joined. It needs no
+    /// configuration of pgcm. Exit codes: as for `pgcm init`.
     LoadBalancer(setup_args::LoadBalancer),
 
     /// Print a token for `pgcm join`; runs on the node that has the key of the CA

@@ -14,11 +14,14 @@ use crate::{
 pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
     let _lock = setup::begin().await.or_complain(Exit::Refused)?;
     let mut sections = haproxy::for_writers(&[args.port]);
+    if !args.sections.is_empty() {
+        sections.extend(haproxy::for_readers());
+    }
     if let Some(name) =
         args.sections.iter().find(|name| sections.iter().all(|it| it.name != **name))
     {
         aside(format_args!(
-            "HAProxy has no section {name} that leads to port {} of the primary's node",
+            "HAProxy has no section {name} that leads to port {} of the primary's node, or in which readers can hang",
             args.port
         ));
         return Err(Exit::Refused);
@@ -43,6 +46,7 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
         return Err(Exit::Refused);
     }
     let change = if args.undo { Change::restoring(sections) } else { Change::rerouting(sections) };
+    let change = if args.sections.is_empty() { change.with_readers() } else { change };
     if change.steps().is_empty() {
         return Ok(say("Nothing is to be done.\n", Exit::Done));
     }

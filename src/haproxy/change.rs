@@ -8,7 +8,7 @@ use pgcm_system::{
     running::Running,
 };
 
-use crate::haproxy::{Section, confd, files_of, of_root, places, reroute};
+use crate::haproxy::{Section, confd, files_of, for_readers, of_root, places, reroute};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -49,14 +49,33 @@ impl Change {
         Self { sections }
     }
 
+    /// Adds the sections for readers of the same nodes, because HAProxy is reloaded anyway. One that pgcm cannot change
+    /// is left out, so that it does not keep the writers from their change.
+    pub(crate) fn with_readers(mut self) -> Self {
+        let is_companion = |readers: &Section| {
+            let is_alike = |it: &Section| {
+                it.is_rerouted == readers.is_rerouted && !it.hosts().is_disjoint(&readers.hosts())
+            };
+            let alone = Self { sections: vec![readers.clone()] };
+            self.sections.iter().any(is_alike) && alone.texts().is_ok() && alone.units().is_ok()
+        };
+        let readers = Vec::from_iter(for_readers().into_iter().filter(is_companion));
+        self.sections.extend(readers);
+        self
+    }
+
     /// What will happen, for people. Empty if nothing will.
     pub(crate) fn steps(&self) -> Vec<String> {
-        let step = |Section { file, name, is_rerouted, .. }: &Section| {
+        let step = |it: &Section| {
+            let Section { file, name, is_rerouted, .. } = it;
             let template = confd::template_of(file).map(|it| format!(" and of {}", it.display()));
             let section =
                 format!("the section {name} of {}{}", file.display(), template.unwrap_or_default());
             match is_rerouted {
                 true => format!("put {section} back, and reload HAProxy"),
+                false if !it.asks_for_primary() => format!(
+                    "change {section}, and reload HAProxy: a new reader whose standby has stopped goes to another one"
+                ),
                 false => format!(
                     "change {section}, and reload HAProxy: new clients still go to the primary's node, but stay connected \
                      when the primary moves"

@@ -1,4 +1,4 @@
-//! Reads the files of the HAProxy that runs on this machine, for the sections that ask nodes whether they are the primary.
+//! Reads the files of the HAProxy that runs on this machine, for the sections that ask nodes for their role.
 
 pub(crate) mod change;
 mod confd;
@@ -23,6 +23,8 @@ use crate::model::invitation::{Front, Node};
 const DIRECTORY: &str = "/etc/haproxy";
 /// The pages that only the primary answers with 200.
 const OF_PRIMARY: [&str; 5] = ["/", "/primary", "/master", "/leader", "/read-write"];
+/// The pages that standbys answer with 200.
+const OF_STANDBYS: &str = "/replica|/read-only|/sync|/synchronous|/async|/asynchronous|/quorum|/read-only-sync|/read-only-synchronous|/read-only-quorum";
 /// The words with which a section begins.
 const HEADERS: &str = "listen|frontend|backend|defaults|global|resolvers|peers|userlist|mailers|program|ring|cache|http-errors|log-forward";
 
@@ -43,6 +45,11 @@ pub(crate) struct Section {
     /// The port for checks of servers that name none.
     check_port: Option<u16>,
     backend: Option<String>,
+    /// Whether a server that fails its check loses its sessions.
+    shuts_down_sessions: bool,
+    has_no_retries: bool,
+    /// Whether the operator has chosen where HAProxy tries a failed connection again.
+    has_redispatch: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,11 +105,18 @@ pub(crate) fn for_writers(ports: &[u16]) -> Vec<Section> {
     all
 }
 
-/// Those of them that have this machine among their servers, or one of these `nodes`. Another cluster may have the same
-/// ports.
-pub(crate) async fn for_own_writers(ports: &[u16], nodes: &[IpAddr]) -> Vec<Section> {
+/// Those in which a new reader can hang when its standby stops, unless pgcm has changed them.
+pub(crate) fn for_readers() -> Vec<Section> {
+    let mut all = sections();
+    all.retain(Section::can_strand_readers);
+    all
+}
+
+/// Those of the `sections` that have this machine among their servers, or one of these `nodes`. Another cluster may have
+/// the same ports.
+pub(crate) async fn of_cluster(sections: Vec<Section>, nodes: &[IpAddr]) -> Vec<Section> {
     let mut own = Vec::new();
-    for section in for_writers(ports) {
+    for section in sections {
         let hosts = section.hosts().into_iter().map(address::all_of);
         let addresses = futures_util::future::join_all(hosts).await.concat();
         let is_ours = |it: &IpAddr| nodes.contains(it) || address::is_own(*it).unwrap_or(false);
@@ -128,7 +142,14 @@ fn parse(file: &Path, text: &str) -> Vec<Section> {
             ([kind, rest @ ..], last) if is_header(kind) => {
                 if let Some(last) = last.filter(|it| it.kind == "defaults") {
                     let page = last.page.take().map(|(page, _)| (page, true));
-                    defaults = Section { page, check_port: last.check_port, ..Section::default() };
+                    let Section { check_port, shuts_down_sessions, has_no_retries, .. } = *last;
+                    defaults = Section {
+                        page,
+                        check_port,
+                        shuts_down_sessions,
+                        has_no_retries,
+                        ..Section::default()
+                    };
                 }
                 let first = if *kind == "defaults" { Section::default() } else { defaults.clone() };
                 let name = rest.first().copied().unwrap_or_default().to_owned();
@@ -161,7 +182,12 @@ impl Section {
             let (host, port) = text.rsplit_once(':')?;
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
+        self.shuts_down_sessions |= after("on-marked-down") == Some("shutdown-sessions");
         match words {
+            ["retries", count, ..] => self.has_no_retries = *count == "0",
+            ["option", "redispatch", ..] | ["no", "option", "redispatch", ..] => {
+                self.has_redispatch = true;
+            }
             ["bind", places, ..] => {
                 let address =
                     |host: &str| host.parse().ok().filter(|it: &IpAddr| !it.is_unspecified());
@@ -205,10 +231,23 @@ impl Section {
         self.page.is_some() && self.servers.iter().any(|it| it.check_port.is_some())
     }
 
+    /// The page that tells it the role, without the parameters.
+    fn role_page(&self) -> Option<&str> {
+        self.page.as_ref().filter(|_| self.asks_for_role())?.0.split('?').next()
+    }
+
     /// Whether it sends clients only to the primary's node.
     pub(crate) fn asks_for_primary(&self) -> bool {
-        let page = self.page.as_ref().and_then(|(page, _)| page.split('?').next());
-        self.asks_for_role() && page.is_some_and(|page| OF_PRIMARY.contains(&page))
+        self.role_page().is_some_and(|page| OF_PRIMARY.contains(&page))
+    }
+
+    /// HAProxy waits a second before it connects again to a server that has refused. If `shutdown-sessions` comes in that
+    /// second, HAProxy 3.0 gives up but does not close the client's connection.
+    fn can_strand_readers(&self) -> bool {
+        self.role_page().is_some_and(|page| OF_STANDBYS.split('|').any(|it| it == page))
+            && self.shuts_down_sessions
+            && !self.has_no_retries
+            && !self.has_redispatch
     }
 
     /// Where it takes clients for the primary of these `nodes`, if it runs at `own` addresses.
@@ -257,6 +296,30 @@ frontend in
 backend direct
     server a 127.0.0.1:5432 check
 ";
+
+    #[test]
+    fn readers_can_hang_only_if_sessions_are_shut_down_between_retries_on_one_server() {
+        let shutdown = "default-server on-marked-down shutdown-sessions";
+        for (defaults, own, can_hang) in [
+            ("", shutdown, true),
+            (shutdown, "", true),
+            (shutdown, "option httpchk /read-only", true),
+            // Without a number, HAProxy still retries on the same server if no other is up.
+            ("option redispatch", shutdown, true),
+            ("retries 0", &*format!("retries 2\n{shutdown}"), true),
+            ("", "", false),
+            ("retries 0", shutdown, false),
+            (shutdown, "option redispatch 2", false),
+            (shutdown, "no option redispatch", false),
+            (shutdown, "option httpchk /primary", false),
+            (shutdown, "option httpchk /healthz", false),
+        ] {
+            let text = format!(
+                "defaults\n{defaults}\nlisten ro\noption httpchk /replica?lag=1\n{own}\nserver a a:5432 check port 8008"
+            );
+            assert_eq!(parse(Path::new("file"), &text)[0].can_strand_readers(), can_hang, "{text}");
+        }
+    }
 
     #[tokio::test]
     async fn only_sections_for_the_primary_of_these_nodes_are_fronts() {

@@ -3,6 +3,9 @@
 //! A server that fails its check loses its sessions, which is right if its machine is dead. So the section's servers only check
 //! PgBouncer's port. The check of the role moves to a backend of its own, which chooses the server for each new client.
 //!
+//! A section for readers only gets `option redispatch 1`. A client whose connection is refused then leaves that server at
+//! once, so it reaches another standby, and `shutdown-sessions` cannot strand it.
+//!
 //! Each line that pgcm adds ends with a mark, and each line that it replaces stays as a comment.
 
 use std::collections::BTreeSet;
@@ -36,14 +39,17 @@ pub(super) fn rerouted(text: &str, section: &Section) -> String {
     let Some(header) = lines.iter().position(|it| words(it).starts_with(&[kind, name])) else {
         return text.to_owned();
     };
-    let body = &lines[header + 1..];
+    let added = |line: &str| format!("{line}{ADDED}{name}\n");
+    let indented = |line: &str| added(&format!("    {line}"));
+    let (head, body) = lines.split_at(header + 1);
+    if !section.asks_for_primary() {
+        return [head.concat(), indented("option redispatch 1"), body.concat()].concat();
+    }
     let length = body.iter().position(|it| words(it).first().is_some_and(|it| is_header(it)));
     let body = &body[..length.unwrap_or(body.len())];
     let body = &body[..body.iter().rposition(|it| !words(it).is_empty()).map_or(0, |at| at + 1)];
 
     let role = format!("{name}-role");
-    let added = |line: &str| format!("{line}{ADDED}{name}\n");
-    let indented = |line: &str| added(&format!("    {line}"));
     let plain = if text.contains("check-ssl") { " no-check-ssl" } else { "" };
     let from = words(lines[header]).get(2..).unwrap_or_default().join(" ");
     let (mut own, mut of_role) =
@@ -86,8 +92,7 @@ pub(super) fn rerouted(text: &str, section: &Section) -> String {
     if section.page.as_ref().is_some_and(|(_, is_inherited)| *is_inherited) {
         rules += &indented("option tcp-check");
     }
-    [lines[..=header].concat(), own, rules, of_role, lines[header + 1 + body.len()..].concat()]
-        .concat()
+    [head.concat(), own, rules, of_role, lines[header + 1 + body.len()..].concat()].concat()
 }
 
 #[cfg(test)]
@@ -109,6 +114,14 @@ mod tests {
             assert_eq!(restored(&both, "rw-main"), rerouted(&text, &before[2]));
             assert_eq!(restored(&restored(&both, "rw-main"), "direct"), text);
         }
+    }
+
+    #[test]
+    fn a_section_for_readers_gets_one_line() {
+        let text = rerouted(FILE, &parse(Path::new("file"), FILE)[1]);
+        let line = "listen ro\n    option redispatch 1 # added by pgcm for ro\n";
+        assert_eq!(text, FILE.replace("listen ro\n", line));
+        assert_eq!(restored(&text, "ro"), FILE);
     }
 
     #[test]

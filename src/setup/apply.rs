@@ -43,6 +43,8 @@ pub(crate) struct Joined {
     pub for_haproxy: Option<String>,
     /// Why it could not change its own.
     pub haproxy_error: Option<ChangeError>,
+    /// The sections of its HAProxy in which readers can hang. That alone is no reason for a reload, which has a cost too.
+    pub readers_sections: Vec<String>,
 }
 
 impl Plan {
@@ -101,10 +103,15 @@ impl Plan {
         let _ = files::remove(&spare_key(&record.pin));
         // Nodes that join at the same time do not know which of them is the last.
         let consoles = wiring::consoles(&self.config);
-        let sections = haproxy::for_own_writers(&load_balancer::ports(&consoles), &[]).await;
+        let sections = haproxy::of_cluster(load_balancer::sections(&consoles), &[]).await;
         let for_haproxy =
             sections.iter().any(|it| !it.is_rerouted).then(|| load_balancer::command(&consoles));
-        Ok(Joined { missing, for_haproxy, haproxy_error: self.haproxy.apply().await.err() })
+        let haproxy_error = self.haproxy.apply().await.err();
+        let nodes = Vec::from_iter(self.nodes.iter().flat_map(|it| it.addresses.clone()));
+        let readers = haproxy::of_cluster(haproxy::for_readers(), &nodes).await;
+        let readers_sections =
+            readers.into_iter().filter(|it| !it.is_rerouted).map(|it| it.name).collect();
+        Ok(Joined { missing, for_haproxy, haproxy_error, readers_sections })
     }
 
     /// Waits until the agents are registered, and PgBouncer follows the primary, if that is published.
