@@ -193,5 +193,15 @@ def benchmarks() -> list[Part]:
     ]
 
 
+#: Parts of `make test` that `make test-all` leaves out. Each has a part there that runs the same
+#: command without `SELECT`, and so the same tests and more.
+CONTAINED = {
+    "integration": "integration-all",
+    "interruptions": "interruptions-all",
+    "agent": "agent-postgres-17",
+}
+
+
 def suites(seed: int) -> dict[str, list[Part]]:
-    return {"test": every_change(), "all": every_change() + rest(seed), "bench": benchmarks()}
+    short = [part for part in every_change() if part.name not in CONTAINED]
+    return {"test": every_change(), "all": short + rest(seed), "bench": benchmarks()}

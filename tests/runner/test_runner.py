@@ -11,7 +11,7 @@ from pathlib import Path
 from runner import goals, report
 from runner.execute import Result, Test, execute, read_tests
 from runner.main import choose, exit_code, run
-from runner.parts import Part, benchmarks, suites
+from runner.parts import CONTAINED, Part, benchmarks, suites
 
 ROOT = Path(__file__).resolve().parents[2]
 PART = Part("agent", "make integration BINARIES=agent")
@@ -111,8 +111,15 @@ class Selection(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "no part units"):
             choose(["units"], suites(1))
 
+    def test_what_test_all_leaves_out_is_a_selection_from_one_of_its_parts(self):
+        whole = {part.name: part.command for part in suites(1)["all"]}
+        for part in suites(1)["test"]:
+            if part.name not in whole:
+                unselected = part.command.replace(" SELECT=essential", "")
+                self.assertEqual(whole[CONTAINED[part.name]], unselected)
+
     def test_each_profile_that_a_part_selects_exists(self):
-        commands = " ".join(part.command for part in choose(["all", "bench"], suites(1)))
+        commands = " ".join(part.command for part in choose(list(suites(1)), suites(1)))
         profiles = set(re.findall(r"^\[profile\.([\w-]+)\]", self.CONFIG, re.MULTILINE))
         self.assertLessEqual({"essential"}, set(re.findall(r"SELECT=(\S+)", commands)) & profiles)
         self.assertLessEqual(set(re.findall(r"SELECT=(\S+)", commands)), profiles)
