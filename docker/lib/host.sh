@@ -55,17 +55,23 @@ need_python_tools() {
   cp "$2" "$1/requirements.txt"
 }
 
-# Installs Consul, Kubernetes and Helm from conda-forge into $programs, unless they are there. Debian lacks them.
+# need_conda_programs NAME WHAT: installs the packages of .config/NAME.txt from conda-forge into target/NAME, unless they
+# are there. Debian lacks them. WHAT names them in messages.
+need_conda_programs() {
+  local list=$root/.config/$1.txt prefix=$root/target/$1 log=$work_dir/$1.log
+  if cmp --silent "$list" "$prefix/$1.txt"; then return; fi
+  have micromamba || fail "micromamba is missing, which installs $2: see https://mamba.readthedocs.io"
+  say "installing $2 into target/$1 (up to a minute, once)"
+  rm -rf "$prefix"
+  micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge --file "$list" \
+    > "$log" 2>&1 || { tail -n 10 "$log" >&2; fail "micromamba has failed; see above"; }
+  cp "$list" "$prefix/$1.txt"
+}
+
+# Sets $programs to the directory with Consul, Kubernetes and Helm.
 need_programs() {
-  local list=$root/.config/programs.txt
   programs=$root/target/programs
-  if cmp --silent "$list" "$programs/programs.txt"; then return; fi
-  have micromamba || fail "micromamba is missing, which installs Consul and Kubernetes: see https://mamba.readthedocs.io"
-  say "installing Consul, Kubernetes and Helm into target/programs (a minute, once)"
-  rm -rf "$programs"
-  micromamba create --yes --quiet --prefix "$programs" --override-channels --channel conda-forge --file "$list" \
-    > "$work_dir/programs.log" 2>&1 || { tail -n 10 "$work_dir/programs.log" >&2; fail "micromamba has failed; see above"; }
-  cp "$list" "$programs/programs.txt"
+  need_conda_programs programs "Consul, Kubernetes and Helm"
 }
 
 # Builds the test runner into target/tools, unless this machine has one that is new enough.
