@@ -7,7 +7,7 @@ BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench production check dependencies unit build images integration quickack security acceptance faults \
   interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config \
-  container-images kubernetes compose
+  container-images kubernetes compose manual
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -84,6 +84,9 @@ compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"
 
 monitoring: setup ## Prometheus next to a cluster: each query of the dashboard returns data, and each alert fires
 	@docker/monitoring
+
+manual: ## the manual as HTML, with search, in target/manual; fails if a link is dead
+	@docs/book/build
 
 package: ## the deb, the rpm, an SBOM and checksums, in target/packages
 	@docker/setup package
