@@ -18,6 +18,8 @@ jobs:
         with:
           # Only the last step may write to the repository.
           persist-credentials: false
+      # It installs mdBook, for the manual in the packages.
+      - uses: mamba-org/setup-micromamba@v2
       - run: make package-test
       - name: Compare the tag with the version in Cargo.toml
         run: test -e "target/packages/pgcm-${GITHUB_REF_NAME#v}.cdx.json"

@@ -1,6 +1,7 @@
 # What is in the packages. `make package` makes the deb and the rpm from this one list.
 #
 # Paths are relative to the checkout. Files in target/package-build/files are generated, see `build` next to this file.
+# Those of the manual come from docs/book/build.
 
 name: pgcm
 version: ${VERSION}
@@ -40,7 +41,6 @@ contents:
   - { dst: /etc/pgsql-cluster-manager, type: dir }
   - { dst: /usr/lib/ocf/resource.d/pgcm, type: dir }
   - { dst: /usr/lib/systemd/system/pgbouncer.service.d, type: dir }
-  - { dst: /usr/share/doc/pgcm, type: dir }
   - { dst: /usr/share/pgcm, type: dir }
 
   - { src: target/package-build/files/pgcm, dst: /usr/bin/pgcm }
@@ -65,6 +65,10 @@ contents:
   - { src: config/pgbouncer-restart.conf, dst: /usr/lib/systemd/system/pgbouncer.service.d/10-pgcm.conf }
   - { src: deploy/packages/config.toml, dst: /etc/pgsql-cluster-manager/config.toml, type: config|noreplace }
 
+  # Hints name pages such as docs/guides/upgrade.md. So the pages keep their paths, and with that their links.
+  - { src: target/manual-build/pages, dst: /usr/share/doc/pgcm, type: tree }
+  - { src: target/manual, dst: /usr/share/doc/pgcm/html, type: tree }
+
   - { src: config/config.toml, dst: /usr/share/doc/pgcm/examples/ }
   - { src: config/pgbouncer@.service, dst: /usr/share/doc/pgcm/examples/ }
   - { src: config/pgbouncer-several.conf, dst: /usr/share/doc/pgcm/examples/ }
@@ -76,7 +80,6 @@ contents:
   - { src: config/examples/events/*, dst: /usr/share/doc/pgcm/examples/events/ }
 
   - { src: LICENSE, dst: /usr/share/doc/pgcm/copyright }
-  - { src: target/package-build/files/CHANGELOG.md.gz, dst: /usr/share/doc/pgcm/ }
   - { src: target/package-build/files/changelog.gz, dst: /usr/share/doc/pgcm/, packager: deb }
   - { src: target/package-build/files/crate-licences.gz, dst: /usr/share/doc/pgcm/ }
   - { src: target/package-build/files/man/*.gz, dst: /usr/share/man/man1/ }
