@@ -118,10 +118,6 @@ def run_and_report(parts: list[Part], factor: int, recorder: Recorder) -> int:
     def execute_part(part: Part, limit_s: float) -> Result:
         return (execute if part in benchmarks() else recorder.execute)(part, limit_s)
 
-    if not set(parts) <= set(benchmarks()) and not recorder.obstacle():
-        # A record that cannot be used must be noticed now, not after hours.
-        recorder.read()
-        recorder.append("")
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     results = run(parts, factor, execute_part)
@@ -182,6 +178,10 @@ def main(arguments: list[str]) -> int:
     try:
         if options.status:
             return print_status(parts, recorder, commits)
+        if "all" in options.names and not recorder.obstacle():
+            # A record that cannot be used must be noticed now, not after hours.
+            recorder.read()
+            recorder.append("")
         if may_skip:
             named = choose([name for name in options.names if name != "all"], known)
             due = {*named, *open_parts(known["all"], recorder, commits)}

@@ -196,6 +196,9 @@ class CommandLine(unittest.TestCase):
         (self.clone / ".git/test-record.jsonl").write_text('{"date": "20')
         self.assertRegex(self.expect("all", "", 2).stderr, r"test-record\.jsonl .* line 1 ")
 
+    def test_a_named_part_runs_without_a_record(self):
+        self.expect("a", "a", RECORD="../missing/record")
+
     def test_an_archive_without_git_runs_everything(self):
         shutil.rmtree(self.clone / ".git")
         for _ in range(2):
