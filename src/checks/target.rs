@@ -1,6 +1,6 @@
 //! Whether the primary can move to the target, and what protects commits afterwards. No IO.
 
-use pgcm_postgres::{facts::LocalFacts, standby::Standby};
+use pgcm_postgres::facts::LocalFacts;
 
 use crate::{
     checks::{MoveParameters, survey::Survey},
@@ -99,14 +99,15 @@ pub(super) fn alone_after_move(survey: Survey<'_>) -> Option<Finding> {
     let (old, target) =
         (&view.primary.name, survey.target.filter(|_| view.asynchronous.is_empty())?);
     // Such a manager makes each standby `potential` that it may choose.
-    let is_never_chosen = |it: &Standby| manager.promotes_alone() && it.sync_state == "async";
-    let counts =
-        |it: &Standby| it.name != target && it.state == "streaming" && !is_never_chosen(it);
+    let has_other = match manager.promotes_alone() {
+        true => view.may_be_synchronous().any(|it| it != target),
+        false => view.streaming().any(|it| it != target),
+    };
     let words = format!(
         "no standby except {target} is streaming and may be synchronous. Until {old} is back, {}",
         manager.advice(Advice::Alone)
     );
     let remedy = "if that matters, bring up another standby first. Right after a failover, wait until the others have \
                   connected";
-    (!view.standbys.iter().any(counts)).then(|| Check::SyncAfterMove.warn(words, remedy))
+    (!has_other).then(|| Check::SyncAfterMove.warn(words, remedy))
 }

@@ -195,6 +195,17 @@ impl ClusterView {
         self.streaming().filter(move |it| !is_unfit(it) && !self.upstreams.contains_key(*it))
     }
 
+    /// The names of the streaming standbys that a cluster manager with `potential` standbys may make synchronous. It
+    /// also takes one that it would not promote, if it has no other.
+    pub fn may_be_synchronous(&self) -> impl Iterator<Item = &str> {
+        let may = |it: &&Standby| {
+            it.state == "streaming"
+                && !self.upstreams.contains_key(&it.name)
+                && (it.sync_state != "async" || self.unfit.contains(&it.name))
+        };
+        self.standbys.iter().filter(may).map(|it| it.name.as_str())
+    }
+
     /// Those of [`Self::promotable`] that are synchronous, can become so, or need not be.
     pub fn possible_successors(&self) -> impl Iterator<Item = &str> {
         let is_barred =

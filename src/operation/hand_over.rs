@@ -154,7 +154,7 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
 /// How long clients wait for a synchronous standby after the move. With two nodes that would be the one that stops.
 fn synchronous_wait(view: &ClusterView, usual: Duration) -> Duration {
     // An asynchronous cluster is synchronous only for the move, and gets its own mode back once both nodes run.
-    if view.streaming().count() > 1 || !view.asynchronous.is_empty() {
+    if view.may_be_synchronous().count() > 1 || !view.asynchronous.is_empty() {
         usual
     } else {
         Duration::ZERO
@@ -251,8 +251,13 @@ mod tests {
     fn clients_do_not_wait_until_the_node_that_stops_is_synchronous() {
         let (mut view, usual) = (three_nodes("potential"), Duration::from_secs(5));
         assert_eq!(synchronous_wait(&view, usual), usual);
+        let mut tagged = three_nodes("async");
+        assert_eq!(synchronous_wait(&tagged, usual), Duration::ZERO, "nosync");
         // Patroni makes a member with `nofailover` synchronous if it has no other.
-        assert_eq!(synchronous_wait(&three_nodes("async"), usual), usual);
+        tagged.unfit.push("pg03".to_owned());
+        assert_eq!(synchronous_wait(&tagged, usual), usual);
+        tagged.upstreams.insert("pg03".to_owned(), "pg02".to_owned());
+        assert_eq!(synchronous_wait(&tagged, usual), Duration::ZERO, "a cascade");
         view.standbys.pop();
         assert_eq!(synchronous_wait(&view, usual), Duration::ZERO);
     }
