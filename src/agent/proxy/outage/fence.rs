@@ -121,7 +121,10 @@ impl Outages {
                     // The primary may fall silent again at once.
                     Guarantee::Lock => evidence = Evidence::recalled(),
                     // The primary may still be silent when that mode ends.
-                    Guarantee::Maintenance => evidence.is_paused = Some(true),
+                    Guarantee::Maintenance => {
+                        let now = Instant::now();
+                        evidence.note_maintenance(now, now, Some(true));
+                    }
                 }
                 continue;
             }
