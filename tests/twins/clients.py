@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import random
 import sys
 import threading
 import time
@@ -97,7 +98,8 @@ class Client:
             if connection and not (is_done and keeps):
                 connection.close()
                 connection = None
-            time.sleep(pause_s if is_done else 0.2)
+            # With a fixed pause, logins would keep step with HAProxy's checks after its reload.
+            time.sleep(pause_s * random.uniform(0.5, 1.5) if is_done else 0.2)
         if self.is_failing:
             self.longest_gap_s = max(self.longest_gap_s, time.monotonic() - self.last_success)
 
