@@ -266,7 +266,7 @@ reboot_the_primary() {
 
 # Adds pgcm with no other knowledge than what it prints. Older versions take the token only as an argument.
 add_pgcm_as_told() {
-  local node is_told=
+  local node
   if ! said=$(in_node pg01 pgcm init --dry-run "${options[@]}" 2>&1); then
     if grep -q '^address=' <<< "$said"; then install_etcd_as_told; else paste_on pg01; fi
   fi
@@ -274,19 +274,18 @@ add_pgcm_as_told() {
   node_token=$(grep -o 'node_[^ ]*' <<< "$said")
   app_token=$(grep -o 'app_[^ ]*' <<< "$said")
   for node in "${pg_nodes[@]:1}"; do expect 0 "$node" join "$node_token" "${options[@]}"; done
-  ! grep -q 'pgcm load-balancer' <<< "$said" || is_told=1
-  for node in ${is_told:+"${pg_nodes[@]}"}; do expect 0 "$node" load-balancer; done
+  change_haproxy_as_told "${pg_nodes[@]}"
   for node in "${apps[@]}"; do
     expect 0 "$node" join "$app_token"
     change_haproxy_as_told "$node"
   done
 }
 
-# Runs the command for HAProxy that pgcm has just printed on this machine, if there is one.
+# change_haproxy_as_told NODE…: runs the command for HAProxy that pgcm has just printed, if there is one.
 change_haproxy_as_told() {
-  local words
+  local node words
   read -ra words <<< "$(sed -n 's/^pgcm \(load-balancer\)/\1/p' <<< "$said")"
-  [ ${#words[@]} = 0 ] || expect 0 "$1" "${words[@]}"
+  [ ${#words[@]} = 0 ] || for node in "$@"; do expect 0 "$node" "${words[@]}"; done
 }
 
 # Runs the commands for an etcd that pgcm has just printed. The image has the packages.

@@ -14,22 +14,29 @@ use crate::{
 pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
     let _lock = setup::begin().await.or_complain(Exit::Refused)?;
     let mut sections = haproxy::for_writers(&[args.port]);
+    let readers = haproxy::for_readers();
     if !args.sections.is_empty() {
-        sections.extend(haproxy::for_readers());
+        sections.extend(readers.clone());
     }
     if let Some(name) =
         args.sections.iter().find(|name| sections.iter().all(|it| it.name != **name))
     {
+        let names = Vec::from_iter(sections.iter().map(|it| &*it.name));
         aside(format_args!(
-            "HAProxy has no section {name} that leads to port {} of the primary's node, or in which readers can hang",
-            args.port
+            "HAProxy has no section {name} that leads to port {} of the primary's node, or that pgcm can change for \
+             readers; it can change {}",
+            args.port,
+            if names.is_empty() { "none".to_owned() } else { names.join(", ") }
         ));
         return Err(Exit::Refused);
     }
     if sections.is_empty() {
+        let open = readers.iter().filter(|it| it.is_rerouted == args.undo);
+        let options = String::from_iter(open.map(|it| format!(" --section {}", it.name)));
+        let otherwise = if options.is_empty() { "" } else { "; for the readers alone, add" };
         aside(format_args!(
             "no HAProxy runs here with a section that leads to port {} of the primary's node; if PgBouncer has another \
-             port, add --port",
+             port, add --port{otherwise}{options}",
             args.port
         ));
         return Err(Exit::Refused);
@@ -46,11 +53,11 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
         return Err(Exit::Refused);
     }
     let change = if args.undo { Change::restoring(sections) } else { Change::rerouting(sections) };
-    let change = if args.sections.is_empty() { change.with_readers() } else { change };
     if change.steps().is_empty() {
         return Ok(say("Nothing is to be done.\n", Exit::Done));
     }
     consent::ask(&list("pgcm will", &change.steps()), args.consent)?;
     change.apply().await.or_complain(Exit::PutBack)?;
-    Ok(say("HAProxy has the change.\n", Exit::Done))
+    let result = if args.undo { "its old lines back" } else { "the change" };
+    Ok(say(format_args!("HAProxy has {result}.\n"), Exit::Done))
 }

@@ -127,6 +127,14 @@ fn unfinished(error: &SetupError) -> Exit {
 fn last_words(plan: &Plan, joined: &Joined) -> String {
     let Joined { missing, for_haproxy, haproxy_error, readers_sections } = joined;
     let mut text = format!("{} has joined.\n", plan.config.node.name);
+    if !readers_sections.is_empty() {
+        text += &format!(
+            "\nIn HAProxy before 3.2, a new reader can hang if its standby has just stopped. To send such readers to another \
+             standby, run this here and on each other machine with that HAProxy. It reloads HAProxy, which then no longer \
+             checks the servers of clients that are connected already.\n\npgcm load-balancer --section {}\n\n",
+            readers_sections.join(" --section ")
+        );
+    }
     if !missing.is_empty() {
         return text
             + &format!(
@@ -144,13 +152,6 @@ fn last_words(plan: &Plan, joined: &Joined) -> String {
         text += &format!(
             "\nAn HAProxy that pgcm has not changed disconnects clients when the primary moves. Run this on each machine with \
              one:\n\n{command}\n\n"
-        );
-    } else if !readers_sections.is_empty() {
-        text += &format!(
-            "\nIn this machine's HAProxy, a new reader can hang if its standby has just stopped. Run this to send such readers \
-             to another standby. It reloads HAProxy, which then no longer checks the servers of clients that are connected \
-             already.\n\npgcm load-balancer --section {}\n\n",
-            readers_sections.join(" --section ")
         );
     }
     let options = plan.place.options();

@@ -80,8 +80,7 @@ pub struct LoadBalancer {
     #[arg(long, value_name = "PORT", default_value_t = 6432)]
     pub port: u16,
 
-    /// Change only this section; may be given several times [default: all that lead to that port of the primary's
-    /// node, and those for readers of the same nodes]
+    /// Change only this section, which may be one for readers; may be given several times [default: all that lead to that port of the primary's node]
     #[arg(long = "section", value_name = "NAME")]
     pub sections: Vec<String>,
 

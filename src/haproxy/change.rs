@@ -8,7 +8,7 @@ use pgcm_system::{
     running::Running,
 };
 
-use crate::haproxy::{Section, confd, files_of, for_readers, of_root, places, reroute};
+use crate::haproxy::{Section, confd, files_of, of_root, places, reroute};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -24,6 +24,10 @@ pub enum ChangeError {
         "HAProxy's files are as before, because it is no service of systemd, so pgcm cannot reload it"
     )]
     NoUnit,
+    #[error(
+        "HAProxy's files are as before, because {0} is a link into a directory to which another user than root can write"
+    )]
+    Link(PathBuf),
     #[error(
         "HAProxy's files are as before, because confd would undo the change, and pgcm cannot change the section {section} of \
          {template}; only root may be able to write to its directories, no action may trim white space, and the section needs a fixed \
@@ -47,21 +51,6 @@ impl Change {
     pub(crate) fn restoring(mut sections: Vec<Section>) -> Self {
         sections.retain(|it| it.is_rerouted);
         Self { sections }
-    }
-
-    /// Adds the sections for readers of the same nodes, because HAProxy is reloaded anyway. One that pgcm cannot change
-    /// is left out, so that it does not keep the writers from their change.
-    pub(crate) fn with_readers(mut self) -> Self {
-        let is_companion = |readers: &Section| {
-            let is_alike = |it: &Section| {
-                it.is_rerouted == readers.is_rerouted && !it.hosts().is_disjoint(&readers.hosts())
-            };
-            let alone = Self { sections: vec![readers.clone()] };
-            self.sections.iter().any(is_alike) && alone.texts().is_ok() && alone.units().is_ok()
-        };
-        let readers = Vec::from_iter(for_readers().into_iter().filter(is_companion));
-        self.sections.extend(readers);
-        self
     }
 
     /// What will happen, for people. Empty if nothing will.
@@ -121,6 +110,9 @@ impl Change {
             Ok::<_, FileError>(change(new).map(|it| *new = it).is_some())
         };
         for section in &self.sections {
+            if section.file.is_symlink() && !section.is_rerouted {
+                return Err(ChangeError::Link(section.file.clone()));
+            }
             let change = |text: &str| {
                 let restored = reroute::restored(text, &section.name);
                 if section.is_rerouted { restored } else { reroute::rerouted(&restored, section) }

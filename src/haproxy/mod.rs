@@ -48,8 +48,11 @@ pub(crate) struct Section {
     /// Whether a server that fails its check loses its sessions.
     shuts_down_sessions: bool,
     has_no_retries: bool,
-    /// Whether the operator has chosen where HAProxy tries a failed connection again.
+    /// Whether the operator has chosen how often a failed connection goes to another server.
     has_redispatch: bool,
+    /// Whether a hash chooses the server, and whether it chooses another one for the next attempt.
+    is_hashed: bool,
+    is_hash_consistent: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +85,9 @@ fn files_of(process: &Running) -> impl Iterator<Item = PathBuf> {
 
 fn files_in(place: PathBuf) -> impl Iterator<Item = PathBuf> {
     let inner = fs::read_dir(&place).into_iter().flatten().flatten().map(|it| it.path());
-    inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")).chain([place])
+    let files = inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")).chain([place]);
+    // A change would replace a link, so it goes to the file behind it.
+    files.map(|it| fs::canonicalize(&it).ok().filter(|real| is_place_of_root(real)).unwrap_or(it))
 }
 
 /// The sections of this machine's HAProxy. If none runs, those that pgcm has changed in its usual directory.
@@ -105,10 +110,10 @@ pub(crate) fn for_writers(ports: &[u16]) -> Vec<Section> {
     all
 }
 
-/// Those in which a new reader can hang when its standby stops, unless pgcm has changed them.
+/// Those in which a new reader can hang when its standby stops, and those that pgcm has changed for that reason.
 pub(crate) fn for_readers() -> Vec<Section> {
     let mut all = sections();
-    all.retain(Section::can_strand_readers);
+    all.retain(|it| it.can_strand_readers() || it.is_rerouted && !it.asks_for_primary());
     all
 }
 
@@ -142,14 +147,7 @@ fn parse(file: &Path, text: &str) -> Vec<Section> {
             ([kind, rest @ ..], last) if is_header(kind) => {
                 if let Some(last) = last.filter(|it| it.kind == "defaults") {
                     let page = last.page.take().map(|(page, _)| (page, true));
-                    let Section { check_port, shuts_down_sessions, has_no_retries, .. } = *last;
-                    defaults = Section {
-                        page,
-                        check_port,
-                        shuts_down_sessions,
-                        has_no_retries,
-                        ..Section::default()
-                    };
+                    defaults = Section { page, backend: None, ..last.clone() };
                 }
                 let first = if *kind == "defaults" { Section::default() } else { defaults.clone() };
                 let name = rest.first().copied().unwrap_or_default().to_owned();
@@ -185,9 +183,15 @@ impl Section {
         self.shuts_down_sessions |= after("on-marked-down") == Some("shutdown-sessions");
         match words {
             ["retries", count, ..] => self.has_no_retries = *count == "0",
-            ["option", "redispatch", ..] | ["no", "option", "redispatch", ..] => {
+            ["option", "redispatch", _, ..] | ["no", "option", "redispatch", ..] => {
                 self.has_redispatch = true;
             }
+            // In `defaults` it leaves the choice to pgcm's line. In the section it would come later, and win.
+            ["option", "redispatch"] => self.has_redispatch = self.kind != "defaults",
+            ["balance", how, ..] => {
+                self.is_hashed = !["roundrobin", "static-rr", "leastconn", "first"].contains(how);
+            }
+            ["hash-type", how, ..] => self.is_hash_consistent = *how == "consistent",
             ["bind", places, ..] => {
                 let address =
                     |host: &str| host.parse().ok().filter(|it: &IpAddr| !it.is_unspecified());
@@ -221,6 +225,11 @@ impl Section {
         self.servers.iter().map(|it| &*it.host).collect()
     }
 
+    /// Whether a server has the ports of Postgres and of the cluster manager on this `node`, and not that of a pooler.
+    pub(crate) fn has_ports_of(&self, node: &Node) -> bool {
+        self.servers.iter().any(|it| it.port == node.port && it.check_port == node.role_port)
+    }
+
     /// Those at which it takes clients.
     pub(crate) fn ports(&self) -> Vec<u16> {
         self.binds.iter().map(|(_, port)| *port).collect()
@@ -242,12 +251,14 @@ impl Section {
     }
 
     /// HAProxy waits a second before it connects again to a server that has refused. If `shutdown-sessions` comes in that
-    /// second, HAProxy 3.0 gives up but does not close the client's connection.
+    /// second, a version before 3.2 gives up but does not close the client's connection. Returns whether that can
+    /// happen here, and a redispatch would help.
     fn can_strand_readers(&self) -> bool {
         self.role_page().is_some_and(|page| OF_STANDBYS.split('|').any(|it| it == page))
             && self.shuts_down_sessions
             && !self.has_no_retries
             && !self.has_redispatch
+            && (!self.is_hashed || self.is_hash_consistent)
     }
 
     /// Where it takes clients for the primary of these `nodes`, if it runs at `own` addresses.
@@ -307,6 +318,11 @@ backend direct
             // Without a number, HAProxy still retries on the same server if no other is up.
             ("option redispatch", shutdown, true),
             ("retries 0", &*format!("retries 2\n{shutdown}"), true),
+            ("balance source\nhash-type consistent", shutdown, true),
+            // Each attempt would go to the same server, without a pause.
+            ("balance source", shutdown, false),
+            ("no option redispatch", shutdown, false),
+            (shutdown, "option redispatch", false),
             ("", "", false),
             ("retries 0", shutdown, false),
             (shutdown, "option redispatch 2", false),

@@ -4,7 +4,7 @@
 //! PgBouncer's port. The check of the role moves to a backend of its own, which chooses the server for each new client.
 //!
 //! A section for readers only gets `option redispatch 1`. A client whose connection is refused then leaves that server at
-//! once, so it reaches another standby, and `shutdown-sessions` cannot strand it.
+//! once, so it reaches another standby, and is not waiting for the stopped one when `shutdown-sessions` comes.
 //!
 //! Each line that pgcm adds ends with a mark, and each line that it replaces stays as a comment.
 

@@ -12,7 +12,7 @@ use pgcm_system::{
 use crate::{
     agent::proxy::edits::is_marked,
     checks::load_balancer,
-    haproxy::{self, change::ChangeError},
+    haproxy::{self, Section, change::ChangeError},
     machine::{
         MachineError,
         changes::NewFile,
@@ -43,7 +43,7 @@ pub(crate) struct Joined {
     pub for_haproxy: Option<String>,
     /// Why it could not change its own.
     pub haproxy_error: Option<ChangeError>,
-    /// The sections of its HAProxy in which readers can hang. That alone is no reason for a reload, which has a cost too.
+    /// The sections of its HAProxy in which readers can hang. Their change has a cost, so the operator decides.
     pub readers_sections: Vec<String>,
 }
 
@@ -109,8 +109,10 @@ impl Plan {
         let haproxy_error = self.haproxy.apply().await.err();
         let nodes = Vec::from_iter(self.nodes.iter().flat_map(|it| it.addresses.clone()));
         let readers = haproxy::of_cluster(haproxy::for_readers(), &nodes).await;
-        let readers_sections =
-            readers.into_iter().filter(|it| !it.is_rerouted).map(|it| it.name).collect();
+        // A move stops Postgres, but no PgBouncer.
+        let is_open =
+            |it: &Section| !it.is_rerouted && self.nodes.iter().any(|node| it.has_ports_of(node));
+        let readers_sections = readers.into_iter().filter(is_open).map(|it| it.name).collect();
         Ok(Joined { missing, for_haproxy, haproxy_error, readers_sections })
     }
 

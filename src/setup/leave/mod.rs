@@ -116,7 +116,7 @@ impl Leaver {
             view.iter().flat_map(|it| it.others().map(|it| it.1).chain([it.primary.address])),
         );
         let sections = if has_joined { haproxy::for_writers(&ports) } else { Vec::new() };
-        let haproxy = Change::restoring(haproxy::of_cluster(sections, &nodes).await).with_readers();
+        let haproxy = Change::restoring(haproxy::of_cluster(sections, &nodes).await);
         steps.extend(haproxy.steps());
         notes.extend((has_writers || !haproxy.steps().is_empty()).then(|| {
             "a changed HAProxy would not disconnect writers from this node when it is demoted; on each machine with HAProxy \

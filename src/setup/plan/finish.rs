@@ -144,7 +144,7 @@ impl Draft {
             self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
         let ports = load_balancer::ports(&wiring::consoles(&config));
         let sections = if is_last { haproxy::for_writers(&ports) } else { Vec::new() };
-        let haproxy = Change::rerouting(haproxy::of_cluster(sections, &[]).await).with_readers();
+        let haproxy = Change::rerouting(haproxy::of_cluster(sections, &[]).await);
         steps.extend(haproxy.steps());
         let Self { place, mut files, nodes, .. } = self;
         let mode = fs::metadata(place.config()).map_or(0o644, |it| it.mode() & 0o777 | 0o040);
