@@ -279,6 +279,7 @@ mod tests {
             suggestions: Vec::new(),
             writes: None,
             in_recovery: false,
+            routes: Vec::new(),
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -299,6 +300,7 @@ mod tests {
             suggestions: Vec::new(),
             writes: None,
             in_recovery: false,
+            routes: Vec::new(),
         };
         let found = |ahead| {
             found(|world| {
@@ -395,6 +397,7 @@ mod tests {
                 suggestions: Vec::new(),
                 writes: None,
                 in_recovery: false,
+                routes: Vec::new(),
             });
         });
         assert_eq!(found, [""; 0]);

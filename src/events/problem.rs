@@ -219,6 +219,7 @@ pub(crate) mod tests {
             last_failover: None,
             last_change: None,
             upgrade: None,
+            restart: None,
             failed_actions: Vec::new(),
             problems: Vec::new(),
         }
@@ -246,6 +247,7 @@ pub(crate) mod tests {
             suggestions: Vec::new(),
             writes: None,
             in_recovery: false,
+            routes: Vec::new(),
         }
     }
 

@@ -4,8 +4,8 @@ use pgcm_postgres::{observer::pending::Pending, standby::Standby};
 use serde::{Serialize, Serializer};
 
 use crate::model::{
-    Admission, Ahead, Component, Finding, Registration, ReportedFailure, Verdict, WrittenTimeline,
-    finding::joined,
+    Admission, Ahead, Component, Finding, Registration, ReportedFailure, Route, Verdict,
+    WrittenTimeline, finding::joined,
 };
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -45,6 +45,9 @@ pub struct AgentStatus {
     /// Whether its Postgres is known to be a standby.
     #[serde(skip)]
     pub in_recovery: bool,
+    /// Where its PgBouncers point.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
 }
 
 fn is_current(pending: &Option<Pending>) -> bool {

@@ -4,7 +4,7 @@ use pgcm_postgres::{observer::pending::Pending, standby::Standby, terminated::Te
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Admission, Check, Finding, ReportedFailure, finding::joined};
+use crate::model::{Admission, Check, Finding, ReportedFailure, Route, finding::joined};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -39,6 +39,7 @@ pub struct Health {
     pub in_recovery: bool,
     /// Whether all clients of this machine's PgBouncers are at standbys.
     pub only_readers: bool,
+    pub routes: Vec<Route>,
 }
 
 /// The WAL that a primary writes.

@@ -25,6 +25,7 @@ pub mod prediction;
 pub mod registration;
 pub mod rewind;
 pub mod rollout;
+pub mod route;
 pub mod upgrade;
 
 pub use self::operation::{Effect, Operation};
@@ -48,4 +49,5 @@ pub use self::{
     platform::StoreKind,
     prediction::Costs,
     registration::{AGENTS, AgentKind, NewerAgent, Registered, Registration},
+    route::Route,
 };

@@ -13,8 +13,8 @@ use pgcm_postgres::{
 
 use crate::{
     model::{
-        Check, Component, Connections, Costs, Finding, Inventory, Login, ReportedFailure, Severity,
-        Verdict,
+        Check, Component, Connections, Costs, Finding, Inventory, Login, ReportedFailure, Route,
+        Severity, Verdict,
     },
     rpc::pb::{self, component::Verdict as Told},
 };
@@ -45,6 +45,7 @@ macro_rules! alike {
 
 alike!(Pending, Pending: started_unix_ms, settings, lowered, raised, errors);
 alike!(Login, Login: user, database);
+alike!(Route, Route: host, port, databases, more_databases);
 alike!(Costs, Costs: pools, dirty_bytes_per_second, buffer_bytes, idle_ms, idle_reason, databases);
 alike!(HotFile, HotFile: tablespace, node, fork, ranges);
 alike!(HotDatabase, HotDatabase: oid; files {

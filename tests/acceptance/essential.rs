@@ -48,6 +48,10 @@ async fn planned_failovers_cost_clients_only_latency() {
         (&json!("done"), &json!(target))
     );
     assert_eq!(cluster.status().await["cluster"]["primary"]["name"], target);
+    let shown = cluster.exec("app01", &["pgcm", "status"]).await.done();
+    let of_primary = format!("  {target} (primary)");
+    let is_row = |line: &str| line.starts_with("app01") && line.ends_with(&of_primary);
+    assert!(shown.lines().any(is_row), "{shown}");
 }
 
 #[tokio::test]

@@ -161,7 +161,10 @@ async fn a_run_that_is_killed_in_each_step_is_finished_by_the_next() {
             );
             cluster.exec_within("app01", &["bash", "-ec", &script], 5 * hang_limit()).await.done();
         }
+        let unfinished = cluster.status().await["restart"].clone();
+        assert!(unfinished["done"].as_array().is_some_and(|it| !it.is_empty()), "{unfinished}");
         let (status, report) = restart(&cluster, &[]).await;
+        assert_eq!(cluster.status().await.get("restart"), None);
         assert!(status == 0 && report["continues"].is_string(), "{report}");
         assert!(report["steps"].as_array().unwrap().len() < 3, "{report}");
     };

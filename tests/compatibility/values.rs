@@ -160,6 +160,7 @@ pub(crate) fn empty_status() -> Status {
         last_failover: None,
         last_change: None,
         upgrade: None,
+        restart: None,
         failed_actions: Vec::new(),
         problems: Vec::new(),
     }
@@ -180,6 +181,7 @@ pub(crate) fn status() -> Status {
         suggestions: Vec::new(),
         writes: None,
         in_recovery: false,
+        routes: Vec::new(),
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",

@@ -19,10 +19,10 @@ use crate::{
         MoveParameters, clients, floating, following, load_balancer, logins, pgbouncer, resources,
     },
     model::{
-        Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, StoreKind,
-        Verdict, finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
+        Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Route, Severity,
+        StoreKind, Verdict, finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
     },
-    pgbouncer::{Console, all, files::Files, secrets},
+    pgbouncer::{Console, all, files::Files, secrets, shown::UNNAMED},
 };
 
 /// After its start, pgcm first tests PgBouncer's files. The checks wait this long for the result.
@@ -71,6 +71,14 @@ impl ProxyChecks {
                 && Files::of(&file, &[].into())
                     .is_some_and(|it| known.are_all_standbys(&it, &self.node))
         })
+    }
+
+    /// Where the PgBouncers themselves say that their databases are.
+    async fn routes(&self) -> Vec<Route> {
+        Route::group(all::databases(&self.consoles).await.into_iter().map(|it| {
+            let name = if it.name == UNNAMED { "*".to_owned() } else { it.name };
+            (name, it.host.unwrap_or_default(), it.port.parse().unwrap_or_default())
+        }))
     }
 
     /// The salts of the SCRAM secrets that PgBouncer has for its users. `None` if its console does not answer.
@@ -174,7 +182,8 @@ impl Checks for ProxyChecks {
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
     async fn health(&self) -> Health {
-        let (only_readers, mut pgbouncer, of_clients) = tokio::join!(
+        let (routes, only_readers, mut pgbouncer, of_clients) = tokio::join!(
+            self.routes(),
             self.has_only_readers(),
             pgbouncer::health(&self.consoles),
             clients::findings(&self.consoles, |name| self.may_be_paused(name))
@@ -215,7 +224,7 @@ impl Checks for ProxyChecks {
         }
         let admission =
             Admission { needed: self.logins.borrow().needed.clone(), barred: Vec::new() };
-        Health { components, admission, only_readers, ..Health::default() }
+        Health { components, admission, only_readers, routes, ..Health::default() }
     }
 }
 

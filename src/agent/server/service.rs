@@ -109,6 +109,7 @@ impl pb::agent_server::Agent for Api {
             written_cluster: writes.system_identifier,
             in_recovery: found.in_recovery,
             only_readers: found.only_readers,
+            routes: all(found.routes),
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),

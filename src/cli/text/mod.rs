@@ -5,6 +5,7 @@ pub mod failover;
 pub mod history;
 pub mod page;
 pub mod restart;
+mod routes;
 pub mod screen;
 pub mod status;
 pub mod upgrade;

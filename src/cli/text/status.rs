@@ -8,13 +8,14 @@ use crate::{
     checks::split_brain,
     cli::text::{
         page::{Page, Terminal, Tone, table},
+        routes,
         words::{ago, outcome, span, step},
     },
     model::{
         AgentKind, Attempt, DETACHED, DISCONNECTED, FAILOVER, NewerAgent, Primary, RUNNING,
         Registration, ShownFailure, Verdict, change::Kind,
     },
-    report::status::Status,
+    report::status::{Status, restart::UnfinishedRestart},
 };
 
 pub fn page(status: &Status, terminal: Terminal) -> Page {
@@ -55,6 +56,9 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
     if let Some(upgrade) = &status.upgrade {
         page.field(Tone::Doubtful, "Upgrade", super::upgrade::summary(upgrade));
     }
+    if let Some(unfinished) = &status.restart {
+        page.field(Tone::Doubtful, "Restart", restart(unfinished));
+    }
     for agent in &status.agents {
         for Pending { settings, .. } in agent.pending.iter().filter(|it| !it.settings.is_empty()) {
             let text = format!("{} needs one for {}", agent.registration.host, settings.join(", "));
@@ -69,7 +73,8 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         page.detail(format_args!("{action} on {node}; run there:"));
         commands.iter().for_each(|command| page.line(&format!("      {command}")));
     }
-    for lines in [standbys(status), agents(status)] {
+    let routes = routes::lines(&status.agents, status.cluster.as_ref());
+    for lines in [standbys(status), routes, agents(status)].iter().filter(|it| !it.is_empty()) {
         page.line("");
         lines.iter().for_each(|line| page.line(line));
     }
@@ -92,6 +97,15 @@ fn lock(attempt: Option<&Attempt>) -> (&'static str, String) {
             ("Failover", format!("by {holder}, begun {}, at step {}", ago(started_at), step(name)))
         }
         false => ("Lock", format!("held by {holder}, taken {}: {purpose}", ago(started_at))),
+    }
+}
+
+fn restart(UnfinishedRestart { started_at, is_running, done }: &UnfinishedRestart) -> String {
+    let done = if done.is_empty() { "no node".to_owned() } else { done.join(", ") };
+    let progress = format!("begun {}, done on {done}", ago(started_at));
+    match is_running {
+        true => format!("running, {progress}"),
+        false => format!("stopped before its end, {progress}; the same command continues it"),
     }
 }
 
@@ -207,7 +221,8 @@ mod tests {
     use crate::{
         checks::status::{Seen, problems},
         model::{
-            Admission, AgentStatus, ClusterView, Component, agent_status::CLAIMS, change::Change,
+            Admission, AgentStatus, ClusterView, Component, Route, agent_status::CLAIMS,
+            change::Change,
         },
     };
 
@@ -250,6 +265,7 @@ mod tests {
             last_failover: None,
             last_change: None,
             upgrade: None,
+            restart: None,
             failed_actions: Vec::new(),
             problems: Vec::new(),
         }
@@ -275,6 +291,7 @@ mod tests {
             suggestions: Vec::new(),
             writes: None,
             in_recovery: false,
+            routes: Vec::new(),
         }
     }
 
@@ -353,6 +370,30 @@ supervise  1 of 1    0.1.0
 proxy      48 of 50  0.1.0
 "
         );
+    }
+
+    #[test]
+    fn a_pgbouncer_that_points_elsewhere_has_a_row_of_its_own() {
+        let proxy = |machine: &str, databases: &[(&str, &str, u32)]| {
+            let owned = databases.iter().map(|it| (it.0.to_owned(), it.1.to_owned(), it.2));
+            AgentStatus { routes: Route::group(owned), ..agent(machine, AgentKind::Proxy, None) }
+        };
+        let usual = [("app", "172.17.0.4", 5432), ("ro", "pg01,10.9.9.9", 5432)];
+        let mut agents = Vec::from_iter((1..=6).map(|it| proxy(&format!("app0{it}"), &usual)));
+        agents.extend([
+            proxy("app07", &[("app", "172.17.0.4", 6432), ("app", "172.17.0.4", 6432)]),
+            proxy("pg01", &["a", "b", "c", "d", "e"].map(|it| (it, "", 5432))),
+        ]);
+        let ports = ["pg01", "pg03"].map(|it| (it.to_owned(), 5432)).into();
+        let status = Status { agents, cluster: Some(ClusterView { ports, ..view() }), ..empty() };
+        let shown = "
+PGBOUNCER ON                           DATABASES           POINTS AT
+pg01                                   a, b, c and 2 more  pg01 (standby)
+app01, app02, app03, app04 and 2 more  app                 pg03 (primary)
+app07                                  app                 pg03:6432
+app01, app02, app03, app04 and 2 more  ro                  pg01 (standby), 10.9.9.9:5432
+";
+        assert!(status.text(80).contains(shown), "{}", status.text(80));
     }
 
     #[test]

@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// The operation that locks the whole rolling restart. It holds no clients, and lends the lock to each one that does.
-const ROLLING: Operation = Operation { purpose: "restart", ..Operation::RESTART };
+pub(crate) const ROLLING: Operation = Operation { purpose: "restart", ..Operation::RESTART };
 
 /// Interval between two looks at the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -318,7 +318,7 @@ impl Restart<'_> {
     async fn look(&self, record: &Record) -> Result<Cluster, Halt> {
         let seen = self.watcher.look().await.map_err(Halt::unanswered)?;
         let whole = seen.healthy_cluster(&record.nodes, !self.options.command.is_empty());
-        whole.map_err(|why| Halt::new(format!("the cluster is not whole: {why}"), ""))
+        whole.map_err(|why| Halt::new(format!("the cluster is not healthy: {why}"), ""))
     }
 
     /// Waits until the cluster is healthy and has all nodes of the `record`, at most for `limit`.

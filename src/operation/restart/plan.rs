@@ -106,6 +106,11 @@ impl Plan {
         Self { only_pending, command, first_primary, ..Self::default() }
     }
 
+    /// The nodes that need nothing more.
+    pub fn done(&self) -> impl Iterator<Item = &String> {
+        self.done.iter()
+    }
+
     /// Adapts the plan of an earlier run: a node whose settings have changed again is not done.
     pub fn reopen(&mut self, cluster: &Cluster) {
         if self.command.is_empty() {

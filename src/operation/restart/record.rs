@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     model::format,
     operation::restart::plan::Plan,
-    store::{Store, StoreError},
+    store::{Entry, Store, StoreError},
 };
 
 /// The key in etcd, below the namespace, of an unfinished rolling restart's [`Record`].
@@ -37,10 +37,14 @@ impl Record {
         self.own_boot.as_ref().is_some_and(|(name, then)| name == node && then != boot)
     }
 
-    /// The record of an unfinished restart. `None` also if it cannot be read: beginning again does no harm.
+    /// `None` if the `entry` has expired or cannot be read: beginning again does no harm.
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        entry.parsed().filter(|it: &Self| !clock::is_over(it.until.as_deref()))
+    }
+
+    /// The record of an unfinished restart.
     pub(super) async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
-        let stored: Option<Self> = store.get(KEY).await?.and_then(|it| it.parsed());
-        Ok(stored.filter(|it| !clock::is_over(it.until.as_deref())))
+        Ok(store.get(KEY).await?.as_ref().and_then(Self::of))
     }
 
     pub(super) async fn write(&self, store: &Store) -> Result<(), StoreError> {

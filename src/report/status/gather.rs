@@ -22,8 +22,9 @@ use crate::{
         expected::{absent, missing},
         failed_action::merged,
     },
+    operation::restart::record,
     report::{
-        status::{Status, last_failover::LastFailover},
+        status::{Status, last_failover::LastFailover, restart::UnfinishedRestart},
         upgrade::UpgradeStatus,
     },
     rpc::{Peer, PeerOptions, convert::all},
@@ -45,7 +46,7 @@ const RECENT: u32 = 5;
 
 /// Reads what `status` shows. The history is long, so only its end is read.
 pub(crate) async fn read(store: &Store) -> Result<Snapshot, StoreError> {
-    let keys = [&upgrade::KEYS[..], &[JOURNAL]].concat();
+    let keys = [&upgrade::KEYS[..], &[JOURNAL, record::KEY]].concat();
     let (mut snapshot, agents, passive, machines, past) = tokio::try_join!(
         store.get_all(&keys),
         store.get_prefix(AGENTS),
@@ -125,6 +126,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         failed_actions,
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
             .filter(|it| it.side(it.active).is_guarded || it.stage.is_some()),
+        restart: UnfinishedRestart::of(snapshot),
         problems: Vec::new(),
     };
     let mut found =
@@ -235,6 +237,7 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
             timeline: health.written_timeline,
         }),
         in_recovery: health.in_recovery,
+        routes: all(health.routes),
         admission: Admission {
             needed: all(health.needed_logins),
             barred: all(health.barred_logins),

@@ -3,6 +3,7 @@
 pub mod gather;
 pub mod last_failover;
 pub mod question;
+pub mod restart;
 
 use serde::{Serialize, Serializer};
 
@@ -11,7 +12,10 @@ use crate::{
         AgentKind, AgentStatus, Attempt, Change, ClusterView, Finding, NewerAgent, Registration,
         ShownFailure,
     },
-    report::{status::last_failover::LastFailover, upgrade::UpgradeStatus},
+    report::{
+        status::{last_failover::LastFailover, restart::UnfinishedRestart},
+        upgrade::UpgradeStatus,
+    },
 };
 
 /// Everything that `status` knows. The JSON output has all of it.
@@ -38,6 +42,9 @@ pub struct Status {
     /// A major upgrade, until nothing of it is left in the cluster that clients use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeStatus>,
+    /// A rolling restart that runs, or that has stopped before its last node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart: Option<UnfinishedRestart>,
     /// Problems, each with what to do. Empty if everything works.
     #[serde(serialize_with = "as_sentences")]
     pub problems: Vec<Finding>,

@@ -108,6 +108,7 @@ mod tests {
             suggestions: Vec::new(),
             writes: None,
             in_recovery: false,
+            routes: Vec::new(),
         }
     }
 
@@ -137,6 +138,7 @@ mod tests {
             last_failover: None,
             last_change: None,
             upgrade: None,
+            restart: None,
             failed_actions: Vec::new(),
             problems,
         }

@@ -149,6 +149,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 written_cluster: String::new(),
                 in_recovery: false,
                 only_readers: state.only_readers.as_ref() == Some(&name),
+                routes: Vec::new(),
                 pending: None,
                 suggestions: state.suggestions.get(&name).cloned().into_iter().collect(),
                 follows: proxy,
