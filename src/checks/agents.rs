@@ -67,7 +67,8 @@ impl AgentRoster<'_> {
         let versions = Vec::from_iter(BTreeSet::from_iter(versions.chain([crate::version::get()])));
         let words =
             format!("agents and this pgcm run different versions ({})", versions.join(", "));
-        (versions.len() > 1).then(|| Check::Versions.warn(words, "finish the upgrade"))
+        (versions.len() > 1)
+            .then(|| Check::Versions.warn(words, "install one version of pgcm on all machines"))
     }
 
     /// Each node with a Postgres needs a supervise, and each with a PgBouncer a proxy.

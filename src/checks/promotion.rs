@@ -90,7 +90,8 @@ pub(crate) fn unreachable(node: &str, postgres: &Postgres, refuses: bool) -> Opt
     let address = postgres.unreachable()?;
     let words =
         format!("Postgres on {node} does not listen at {address}, so nobody can reach it there");
-    let remedy = "set listen_addresses = '*' in its configuration and restart it";
+    let remedy =
+        "set listen_addresses = '*', or the cluster manager's setting for it, and restart Postgres";
     Some(Check::Unreachable.refuse_if(refuses, words, remedy))
 }
 

@@ -57,7 +57,7 @@ pub async fn discover(
             }
             Registered::Invalid(_) => {
                 let words = format!("{} in the store is not a registration", one_line(&entry.key));
-                let remedy = "delete it (a running agent registers again)";
+                let remedy = "delete it with `pgcm store delete`; a running agent registers again";
                 findings.push(Check::AgentAddress.refuse(words, remedy));
             }
         }

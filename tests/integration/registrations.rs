@@ -195,7 +195,7 @@ async fn an_agent_that_is_not_as_it_must_be_is_named_with_the_remedy() {
     }
     cluster.is_of_version("app01/proxy", "9.9.9");
     let words = told(&look().await, "versions", Severity::Warn);
-    assert!(words.contains("9.9.9") && words.says("finish the upgrade"), "{words}");
+    assert!(words.contains("9.9.9") && words.says("install one version"), "{words}");
     cluster.heal();
     assert_eq!(look().await.exit, Exit::Done);
 }
