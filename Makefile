@@ -18,7 +18,7 @@ setup: ## install what builds and tests need
 test: setup ## what CI runs: about 40 minutes on two processors
 	@tests/run test
 
-test-all: setup ## everything, which takes many hours; PARTS="name …" of `tests/run --list all`
+test-all: setup ## all that has not passed on this commit, which takes many hours; PARTS="name …" AGAIN=1 ACCEPT="commit …" RECORD=file
 	@tests/run $(or $(PARTS),all)
 
 bench: setup ## measure failovers, and print which goals for speed are kept; PARTS="name …" of `tests/run --list bench`

@@ -22,6 +22,7 @@ def every_change() -> list[Part]:
         Part("build", "make -j2 --output-sync=target images build"),
         # Most linters use only one processor.
         Part("lint-and-unit", "make -j2 --keep-going --output-sync=target check unit"),
+        Part("manual", "make manual"),
         Part("quickack", "make quickack"),
         Part("integration", "make integration SELECT=essential BINARIES=integration"),
         Part("interruptions", "make integration SELECT=essential BINARIES=interruptions"),
