@@ -26,6 +26,18 @@ fn help_shows_the_exit_codes() {
 }
 
 #[test]
+fn a_check_is_explained_without_a_configuration() {
+    let output = pgcm(&["--config-file", "/no/such/file", "explain", "archive"]);
+    let page = text(&output.stdout);
+    assert_eq!(output.status.code(), Some(0));
+    assert!(page.contains("--override archive") && page.contains("pg_stat_archiver"), "{page}");
+    assert!(!page.contains("backups\n"), "the next section is not printed: {page}");
+    let mistyped = pgcm(&["explain", "archives"]);
+    assert_eq!(mistyped.status.code(), Some(2));
+    assert!(text(&mistyped.stderr).contains("'archive'"), "{}", text(&mistyped.stderr));
+}
+
+#[test]
 fn help_of_failover_says_what_happens_to_clients() {
     let help = text(&pgcm(&["failover", "--help"]).stdout);
     for flag in [

@@ -1,14 +1,14 @@
 //! The command line: its commands, and the flags of those that have few.
 
-use std::{env, net::IpAddr, path::PathBuf};
+use std::{env, io, net::IpAddr, path::PathBuf};
 
 use clap::{
-    Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-    parser::ValueSource,
+    Arg, ArgAction, Args, FromArgMatches, Parser, Subcommand, ValueEnum,
+    builder::PossibleValuesParser, parser::ValueSource,
 };
 
 use crate::{
-    cli::{failover_args, setup_args, store, upgrade_args},
+    cli::{failover_args, help, setup_args, store, text::page::Terminal, upgrade_args},
     config::{
         Postgres,
         ancestor::{given::Given, keys::KEYS},
@@ -17,10 +17,11 @@ use crate::{
         variables,
     },
     exit::Exit,
+    model::Check,
     report::status::question::Question,
 };
 
-/// Planned failovers without client errors, for highly available Postgres.
+/// Maintenance of Postgres without client errors, under Patroni or Pacemaker.
 #[derive(Debug, Parser)]
 #[command(name = "pgcm", version = crate::version::get(), after_help = Exit::TABLE)]
 pub struct Cli {
@@ -36,7 +37,7 @@ pub struct Cli {
 ///
 /// The flags of pgsql-cluster-manager are added only here, so that no help, manual page or completion offers them.
 pub fn parse() -> (Command, Inputs) {
-    let own = Cli::command();
+    let own = help::command(Terminal::of(io::stdout()).columns);
     let is_ours = |name: &str| {
         let mut flags = own.get_subcommands().flat_map(clap::Command::get_arguments);
         flags.any(|it| {
@@ -74,7 +75,7 @@ pub fn parse() -> (Command, Inputs) {
 pub enum Command {
     /// Set pgcm up on the first node of a running cluster, and print tokens for the other machines
     ///
-    /// Reads what the cluster manager and PgBouncer have, shows what it will do, and asks once. It restarts nothing, and
+    /// Reads the settings of Patroni or Pacemaker and of PgBouncer, shows what it will do, and asks once. It restarts nothing, and
     /// clients notice nothing. Exit codes: 0 done; 3 something did not answer; 4 refused, nothing changed; 6 failed,
     /// everything undone; 7 failed, run it again.
     Init(setup_args::Init),
@@ -93,8 +94,8 @@ pub enum Command {
     /// Let this machine's HAProxy keep its clients connected when the primary moves
     ///
     /// New clients still go to the PgBouncer on the primary's node. They are disconnected only if that PgBouncer is gone.
-    /// A new reader whose standby has stopped goes to another one. Run it when all nodes have joined. It needs no
-    /// configuration of pgcm. Exit codes: as for `pgcm init`.
+    /// Run it when all nodes have joined. If `--section` names a section for readers, a new reader whose standby has
+    /// stopped goes to another one. It needs no configuration of pgcm. Exit codes: as for `pgcm init`.
     LoadBalancer(setup_args::LoadBalancer),
 
     /// Print a token for `pgcm join`; runs on the node that has the key of the CA
@@ -137,7 +138,7 @@ pub enum Command {
 
     /// Move the primary to a standby without dropping clients
     ///
-    /// This is a planned failover (switchover). Queries wait at every PgBouncer while the cluster manager moves the
+    /// This is a planned failover (switchover). Queries wait at every PgBouncer while Patroni or Pacemaker moves the
     /// primary, at most `--pause-expiry`; no query fails. Ctrl-C stops the move and undoes it. Exit codes: 0 moved; 3
     /// the store did not answer; 4 checks failed, nothing changed; 5 lock held elsewhere; 6 stopped, everything undone; 7
     /// stopped, manual action required.
@@ -156,9 +157,9 @@ pub enum Command {
     ///
     /// Each standby first leaves the pools for reads, and stops being the synchronous one. A planned failover restarts the
     /// primary. To lower a setting such as `max_connections`, the primary restarts first, in place, while queries wait. The
-    /// next step begins only when the cluster is whole. After a failure, the same command continues where it stopped. Exit
+    /// next step begins only when the cluster is healthy. After a failure, the same command continues where it stopped. Exit
     /// codes: 0 done; 3 the store did not answer; 4 refused, nothing changed; 5 lock held elsewhere; 6 stopped, the cluster is
-    /// whole; 7 stopped, the cluster is not whole.
+    /// healthy; 7 stopped, the cluster is not healthy.
     Restart(failover_args::Restart),
 
     /// Move to a new major version of Postgres without dropping clients, with a way back
@@ -174,7 +175,7 @@ pub enum Command {
     /// other process runs. Exit codes: 0 stopped, or nothing to do; 3 PgBouncer did not answer.
     StopPgbouncer(StopPgbouncer),
 
-    /// Show the primary, its standbys, and the health of every agent
+    /// Show the primary, its standbys, where each PgBouncer points, and all problems
     ///
     /// Reads the store and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 the store
     /// did not answer, or refused; 4 with `--check` no.
@@ -186,6 +187,15 @@ pub enum Command {
     /// the store. Then it asks every agent, as `status` and `failover --dry-run` do. Changes nothing. Exit codes: 0 nothing
     /// found; 2 invalid configuration; 3 the store did not answer, or refused; 4 something found.
     Doctor(Doctor),
+
+    /// Say what a check has found, why it matters, and what to do
+    ///
+    /// Each warning and each refusal ends with the name of its check in brackets. This command needs no configuration.
+    Explain {
+        /// Name of the check
+        #[arg(value_parser = PossibleValuesParser::new(Check::names()), hide_possible_values = true)]
+        check: String,
+    },
 
     /// Show past changes of the primary, planned and unplanned, newest first
     ///
@@ -252,11 +262,11 @@ pub enum Command {
         directory: PathBuf,
     },
 
-    /// Install or remove the command that lets pgcm stop Postgres for the cluster manager
+    /// Install or remove the command that lets pgcm stop Postgres for Patroni
     ///
-    /// It makes planned failovers a second shorter. It changes `postgresql.before_stop` in the configuration that all
-    /// nodes share, without a restart. An existing command is kept and runs first. pgcm must be installed on every
-    /// Postgres node. Exit codes: 0 done; 2 invalid configuration; 3 the cluster manager did not answer, or refused.
+    /// It makes planned failovers a second shorter. It changes `postgresql.before_stop` in Patroni's dynamic
+    /// configuration, without a restart. An existing command is kept and runs first. pgcm must be installed on every
+    /// Postgres node. Exit codes: 0 done; 2 invalid configuration; 3 Patroni did not answer, or refused.
     #[command(alias = "patroni-hook")]
     StopHook {
         #[arg(value_enum)]

@@ -9,7 +9,7 @@ use clap_mangen::{
 };
 
 use crate::{
-    cli::{CommandResult, OrComplain, args::Cli},
+    cli::{CommandResult, OrComplain, args::Cli, help},
     exit::Exit,
 };
 
@@ -37,16 +37,20 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
     page.render_options_section(&mut text)?;
     if command.has_subcommands() {
         page.render_subcommands_section(&mut text)?;
-        exit_codes().to_writer(&mut text)?;
+        let (_, codes) = Exit::TABLE.split_once('\n').unwrap_or_default();
+        verbatim("EXIT STATUS", codes).to_writer(&mut text)?;
+    }
+    if let Some(examples) = help::examples(command.get_name()) {
+        verbatim("EXAMPLES", &examples).to_writer(&mut text)?;
     }
     Ok(text)
 }
 
-/// The table of `--help`, line by line.
-fn exit_codes() -> Roff {
+/// A section whose lines are not filled.
+fn verbatim(title: &str, text: &str) -> Roff {
     let mut section = Roff::new();
-    section.control("SH", ["EXIT STATUS"]).control("nf", []);
-    for line in Exit::TABLE.lines().skip(1) {
+    section.control("SH", [title]).control("nf", []);
+    for line in text.lines() {
         section.text([roman(line)]);
     }
     section.control("fi", []);

@@ -7,9 +7,11 @@ pub mod check_config;
 pub mod completions;
 mod consent;
 pub mod doctor;
+mod explain;
 pub mod failover;
 pub mod failover_args;
 mod hand_over;
+pub mod help;
 pub mod history;
 mod load_balancer;
 pub mod man_pages;
@@ -83,6 +85,7 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::StopPgbouncer(args) => configured(inputs, First, stop_pgbouncer::run, args),
         Command::Status(args) => configured(inputs, First, status::run, args),
         Command::Doctor(args) => configured(inputs, Warnings::None, doctor::run, args),
+        Command::Explain { check } => explain::run(&check),
         Command::History(args) => configured(inputs, First, history::run, args),
         Command::Store(action) => configured(inputs, First, store::run, action),
         Command::WithLock(args) => return with_lock::run(inputs, args),

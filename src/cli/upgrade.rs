@@ -47,7 +47,7 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Comma
     }
     if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
         aside(format_args!(
-            "the check `{name}` cannot be overridden; docs/reference/checks.md lists those that can"
+            "the check `{name}` cannot be overridden; `pgcm explain {name}` says what to do instead"
         ));
         return Err(Exit::Usage);
     }

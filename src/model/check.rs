@@ -1,4 +1,4 @@
-//! The catalogue of checks. Their names are an interface, and `docs/reference/checks.md` is generated from here.
+//! The catalogue of checks. Their names are an interface, and each has a section in `docs/reference/checks.md`.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +37,7 @@ macro_rules! catalogue {
         }
 
         impl Check {
-            /// Each check with its description.
-            pub const ALL: &[(Self, &str)] = &[$((Self::$check, $doc),)*];
+            pub const ALL: &[Self] = &[$(Self::$check,)*];
 
             pub fn name(&self) -> &str {
                 match self {
@@ -332,14 +331,19 @@ catalogue! {
 impl Check {
     /// The check that an agent, the history or an operator calls `name`.
     pub fn named(name: &str) -> Self {
-        let known = Self::ALL.iter().find(|(check, _)| check.name() == name);
-        known.map_or_else(|| Self::Other(name.to_owned()), |(check, _)| check.clone())
+        let known = Self::ALL.iter().find(|check| check.name() == name);
+        known.map_or_else(|| Self::Other(name.to_owned()), Clone::clone)
+    }
+
+    /// All names, in alphabetical order.
+    pub fn names() -> BTreeSet<&'static str> {
+        Self::ALL.iter().map(Self::name).collect()
     }
 
     /// The names that `--override` accepts.
     pub fn overridable() -> Vec<&'static str> {
-        let all = Self::ALL.iter().filter(|(check, _)| check.is(Quality::Overridable));
-        Vec::from_iter(BTreeSet::from_iter(all.map(|(check, _)| check.name())))
+        let all = Self::ALL.iter().filter(|check| check.is(Quality::Overridable));
+        Vec::from_iter(BTreeSet::from_iter(all.map(Self::name)))
     }
 
     /// The check that judges this component of an agent's health.

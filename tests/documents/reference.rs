@@ -8,10 +8,10 @@ use std::{
 use clap::CommandFactory;
 use clap_markdown::{MarkdownOptions, help_markdown_command_custom};
 use pgcm::{
-    cli::{args::Cli, text::page::wrapped},
+    cli::{args::Cli, help, text::page::wrapped},
     config::{Config, render::render},
     exit::Exit,
-    model::check::{Check, Quality},
+    model::{Check, Effect, Quality},
 };
 
 use crate::{
@@ -61,6 +61,7 @@ fn commands() -> String {
         .show_table_of_contents(false)
         .show_footer(false);
     let pgcm = Cli::command().after_help(format!("```\n{}\n```", Exit::TABLE));
+    let pgcm = help::with_examples(pgcm, &|text| format!("Examples:\n\n```\n{text}\n```"));
     let page = help_markdown_command_custom(&pgcm, &options);
     format!(
         "{}\n\n`make config` writes this page: change `src/cli/args.rs` instead.\n",
@@ -92,38 +93,38 @@ fn metrics() -> String {
     page
 }
 
-/// `docs/reference/checks.md`: the catalogue.
-fn checks() -> String {
-    let mut page = "# Checks\n\n\
-        A check that refuses ends `pgcm failover` with exit code 4 before anything is touched. `--override NAME` accepts\n\
-        those with a star. \"Refuses for the target\" means that it only warns for other nodes. A node takes no part in a move\n\
-        if it is neither the primary nor the target, and has no PgBouncer or a working `pgcm proxy`. Problems of its\n\
-        Postgres, cluster manager or `supervise` only warn.\n\n\
-        A check with a word in brackets concerns only some operations. The others concern all that hold clients.\n\n\
-        | word | operations |\n| --- | --- |\n\
-        | promotion | `failover`, `hand-over`, and a `restart` that moves the primary |\n\
-        | stop | those, and every other `restart` |\n\
-        | disconnect | those, and `upgrade switch` |\n\n\
-        `make config` writes this page: change `src/model/check.rs` instead.\n\n".to_owned();
-    let mut rows = BTreeMap::new();
-    for (check, description) in Check::ALL {
-        let star = if check.is(Quality::Overridable) || check.is(Quality::UpgradeOverridable) {
-            "\\*"
-        } else {
-            ""
-        };
-        // The first of several with one name describes all of them.
-        let only = match check.effect() {
-            None => "",
-            Some(pgcm::model::Effect::Disconnect) => " (disconnect)",
-            Some(pgcm::model::Effect::Stop) => " (stop)",
-            Some(pgcm::model::Effect::Promotion) => " (promotion)",
-        };
-        rows.entry(check.name())
-            .or_insert(format!("- `{}`{star}{only}{description}", check.name()));
+/// `docs/reference/checks.md` with a section for each check of the catalogue. Only its first paragraph is generated.
+fn checks(page: &str) -> String {
+    let mut sections = page.split("\n## ");
+    let mut page = sections.next().expect("an introduction").to_owned();
+    let mut written: BTreeMap<_, _> = sections.filter_map(|it| it.split_once('\n')).collect();
+    for name in Check::names() {
+        let text = written.remove(name).and_then(|it| Some(&it[it.find("**Cause.**")?..]));
+        let text = text.unwrap_or_else(|| panic!("write a section `## {name}` with a **Cause.**"));
+        page += &format!("\n## {name}\n\n{}\n{text}", wrapped(&scope(name), 0, 120));
     }
-    page.extend(rows.values().map(|row| wrapped(row, 2, 120)));
+    assert!(written.is_empty(), "these are no checks: {:?}", written.keys());
     page
+}
+
+/// Which operations the check concerns, and whether it can be overridden.
+fn scope(name: &str) -> String {
+    let check = Check::named(name);
+    let operations = match check.effect() {
+        None => "",
+        Some(Effect::Disconnect) => {
+            "This check concerns `failover`, `hand-over`, `restart` and `upgrade switch`. "
+        }
+        Some(Effect::Stop) => "This check concerns `failover`, `hand-over` and `restart`. ",
+        Some(Effect::Promotion) => {
+            "This check concerns `failover`, `hand-over`, and a `restart` that moves the primary. "
+        }
+    };
+    if check.is(Quality::Overridable) || check.is(Quality::UpgradeOverridable) {
+        format!("{operations}If it refuses, `--override {name}` lets pgcm go on.")
+    } else {
+        format!("{operations}`--override` does not accept this check.")
+    }
 }
 
 #[test]
@@ -134,10 +135,11 @@ fn generated_files_say_what_the_program_says() {
         ("docs/reference/configuration.md", configuration(&settings)),
         ("docs/reference/commands.md", commands()),
         ("docs/reference/metrics.md", metrics()),
-        ("docs/reference/checks.md", checks()),
+        ("docs/reference/checks.md", checks(&document("docs/reference/checks.md"))),
         ("config/config.toml", settings),
     ] {
-        if is_renewed {
+        // pgcm contains one of them, so a new time of that file would build it again.
+        if is_renewed && document(path) != text {
             fs::write(root().join(path), &text).expect("writable");
         }
         assert!(document(path) == text, "{path} is stale; run: make config");

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use clap::CommandFactory;
 use pgcm::{
-    cli::args::Cli,
     config::Manager,
     manager::profile::{self, Advice},
 };
@@ -80,18 +78,6 @@ fn the_shared_crates_name_no_manager() {
         // A query leaves out the sessions of Patroni.
         found.retain(|line| !line.contains("application_name"));
         assert_eq!(found, [""; 0]);
-    }
-}
-
-#[test]
-fn no_help_names_a_manager() {
-    let mut pgcm = Cli::command();
-    let mut pages = vec![pgcm.render_long_help().to_string()];
-    let shown = pgcm.get_subcommands_mut().filter(|it| !it.is_hide_set());
-    pages.extend(shown.map(|it| it.render_long_help().to_string()));
-    assert!(pages.len() > 10);
-    for page in pages {
-        assert!(!names(&page, &OF_PACEMAKER) && !names(&page, &OF_PATRONI), "{page}");
     }
 }
 

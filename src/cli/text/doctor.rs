@@ -24,6 +24,7 @@ pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
     if let Some(words) = &diagnosis.not_checked {
         page.sentence(Tone::Doubtful, "not checked: ", words);
     }
+    page.more_about(diagnosis.findings.first().map(|it| &it.finding));
     page
 }
 

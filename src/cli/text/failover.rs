@@ -57,6 +57,7 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
         None if has_begun || !report.earlier.is_empty() => details(&mut page, report),
         _ => {}
     }
+    page.more_about(refusals.first().map(|it| &it.finding));
     page
 }
 

@@ -5,7 +5,7 @@ use std::{env, fmt::Display, io::IsTerminal, os::fd::AsFd};
 use pgcm_system::printable::one_line;
 use terminal_size::terminal_size_of;
 
-use crate::model::Finding;
+use crate::model::{Check, Finding};
 
 /// What a stream can show.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +94,20 @@ impl Page {
         self.hint(remedy);
     }
 
+    /// Says how to look up a check, with that of this `finding` as the example. A script gets no such line.
+    pub fn more_about(&mut self, finding: Option<&Finding>) {
+        let finding = finding.filter(|_| self.terminal.columns != Terminal::PIPE.columns);
+        // An agent may have a check of a newer pgcm.
+        if let Some(check) = finding.map(|it| &it.check).filter(|it| Check::ALL.contains(it)) {
+            self.line("");
+            let words = format_args!(
+                "each name in brackets has a page, as in: pgcm explain {}",
+                check.name()
+            );
+            self.sentence(Tone::Helpful, "more: ", words);
+        }
+    }
+
     /// A section with the `problems` and their remedies, unless there are none.
     pub fn problems(&mut self, problems: &[Finding]) {
         if !problems.is_empty() {
@@ -157,7 +171,6 @@ pub fn wrapped(line: &str, indent: usize, columns: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Check;
 
     #[test]
     fn a_long_line_is_broken_only_between_words() {
@@ -166,6 +179,18 @@ mod tests {
         assert_eq!(wrapped(line, 2, 20), "Last      put back\n  at step pause:\n  busy\n");
         assert_eq!(wrapped(line, 2, usize::MAX), format!("{line}\n"));
         assert_eq!(wrapped("see /a/long/path", 2, 5), "see\n  /a/long/path\n");
+    }
+
+    #[test]
+    fn only_a_person_is_told_of_the_page_of_a_check_that_has_one() {
+        let is_told = |terminal, check: Check| {
+            let mut page = Page::new(terminal);
+            page.more_about(Some(&check.warn("words", "")));
+            page.text.contains("pgcm explain")
+        };
+        assert!(is_told(Terminal::SMALL, Check::Lag));
+        assert!(!is_told(Terminal::PIPE, Check::Lag));
+        assert!(!is_told(Terminal::SMALL, Check::named("newer")));
     }
 
     #[test]
