@@ -53,6 +53,9 @@ pub struct ClusterView {
     /// Connected standbys that the cluster manager would not promote, for example because a constraint bans them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<String>,
+    /// Nodes that the operator keeps from becoming synchronous.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub never_synchronous: Vec<String>,
     /// Standbys that commits wait for already, but that the cluster manager would promote only in a moment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<String>,
@@ -100,6 +103,7 @@ impl ClusterView {
             replication_addresses: BTreeMap::new(),
             readers: Vec::new(),
             unfit: Vec::new(),
+            never_synchronous: Vec::new(),
             unconfirmed: Vec::new(),
             priorities: BTreeMap::new(),
             ports: BTreeMap::new(),
@@ -201,6 +205,7 @@ impl ClusterView {
         let may = |it: &&Standby| {
             it.state == "streaming"
                 && !self.upstreams.contains_key(&it.name)
+                && !self.never_synchronous.contains(&it.name)
                 && (it.sync_state != "async" || self.unfit.contains(&it.name))
         };
         self.standbys.iter().filter(may).map(|it| it.name.as_str())

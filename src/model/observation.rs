@@ -65,6 +65,8 @@ pub struct Member {
     /// The operator chose that no commit waits for this standby. A planned failover may still promote it: the cluster
     /// manager proves that it has received all WAL of the old primary, or pgcm makes it synchronous for the move.
     pub is_asynchronous: bool,
+    /// The operator chose that it never becomes synchronous.
+    pub is_never_synchronous: bool,
     /// The operator chose that clients do not read there.
     pub is_reserved: bool,
     /// The operator chose that it gets WAL only from the archive.

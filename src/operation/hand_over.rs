@@ -256,6 +256,8 @@ mod tests {
         // Patroni makes a member with `nofailover` synchronous if it has no other.
         tagged.unfit.push("pg03".to_owned());
         assert_eq!(synchronous_wait(&tagged, usual), usual);
+        let reports = ClusterView { never_synchronous: tagged.unfit.clone(), ..tagged.clone() };
+        assert_eq!(synchronous_wait(&reports, usual), Duration::ZERO, "nofailover and nosync");
         tagged.upstreams.insert("pg03".to_owned(), "pg02".to_owned());
         assert_eq!(synchronous_wait(&tagged, usual), Duration::ZERO, "a cascade");
         view.standbys.pop();

@@ -95,6 +95,7 @@ pub fn decide(
         offline: names(seen, |member| !member.online),
         stopped: names(seen, |member| member.is_stopped),
         unfit: unfit(seen, &facts.standbys),
+        never_synchronous: names(seen, |member| member.is_never_synchronous),
         unconfirmed: unconfirmed(seen, &facts.standbys),
         priorities: priorities(seen),
         ports: ports(seen),

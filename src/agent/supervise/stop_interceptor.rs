@@ -251,6 +251,7 @@ mod tests {
             runs_postgres: true,
             is_stopped: false,
             is_potential: false,
+            is_never_synchronous: false,
             is_asynchronous: true,
             is_reserved: false,
             is_detached: false,

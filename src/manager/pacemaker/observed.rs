@@ -105,6 +105,7 @@ fn member(view: &PacemakerView, node: &Node) -> Member {
         // Our resource agent says so.
         is_potential: attribute(view, node, "status") == Some("HS:potential"),
         is_asynchronous: is_asynchronous(view, node),
+        is_never_synchronous: false,
         is_reserved: false,
         is_detached: false,
         priority: Member::PRIORITY,

@@ -93,6 +93,7 @@ fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> 
         is_potential: is_synchronous && member.role == "replica" && may_be_chosen,
         // Just after the mode was switched off, it can still have the role of a synchronous one.
         is_asynchronous: !is_synchronous && !member.role.ends_with("leader") && may_be_chosen,
+        is_never_synchronous: !member.tags.allow_synchronous(),
         is_reserved: is_true(&member.tags.noloadbalance),
         is_detached: member.role != "leader" && member.tags.forbid_streaming(),
         priority: integer(&member.tags.failover_priority).unwrap_or(Member::PRIORITY),

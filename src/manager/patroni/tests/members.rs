@@ -46,6 +46,17 @@ fn each_tag_has_its_effect() {
 }
 
 #[test]
+fn a_member_that_is_never_promoted_can_be_synchronous_unless_it_has_nosync() {
+    for has_nosync in [false, true] {
+        let mut cluster = cluster();
+        let tags = json!({"nofailover": true, "nosync": has_nosync});
+        cluster.members[2].tags = serde_json::from_value(tags).expect("tags");
+        let seen = observation(&cluster, &dynamic(r#"{"synchronous_mode": true}"#));
+        assert_eq!(seen.members[2].is_never_synchronous, has_nosync);
+    }
+}
+
+#[test]
 fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
     let own = |text: serde_json::Value| serde_json::from_value::<Own>(text).expect("an answer");
     assert_eq!(obstacles::watchdog("pg02", &own(json!({}))), None);
