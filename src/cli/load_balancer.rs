@@ -58,6 +58,11 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
     }
     consent::ask(&list("pgcm will", &change.steps()), args.consent)?;
     change.apply().await.or_complain(Exit::PutBack)?;
-    let result = if args.undo { "its old lines back" } else { "the change" };
-    Ok(say(format_args!("HAProxy has {result}.\n"), Exit::Done))
+    if !args.undo {
+        return Ok(say("HAProxy has the change.\n", Exit::Done));
+    }
+    let kept = haproxy::sections().into_iter().filter(|it| it.is_rerouted);
+    let kept =
+        String::from_iter(kept.map(|it| format!("The section {} is still changed.\n", it.name)));
+    Ok(say(format_args!("HAProxy has these old lines back.\n{kept}"), Exit::Done))
 }

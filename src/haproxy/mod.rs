@@ -97,7 +97,8 @@ pub(crate) fn sections() -> Vec<Section> {
     };
     let paths: BTreeSet<PathBuf> = of_root("haproxy").iter().flat_map(files_of).collect();
     if paths.is_empty() {
-        let all = files_in(DIRECTORY.into()).filter(|it| is_place_of_root(it)).filter_map(read);
+        let usual = BTreeSet::from_iter(files_in(DIRECTORY.into()));
+        let all = usual.into_iter().filter(|it| is_place_of_root(it)).filter_map(read);
         return all.flatten().filter(|it| it.is_rerouted).collect();
     }
     paths.into_iter().filter_map(read).flatten().collect()
@@ -189,7 +190,8 @@ impl Section {
             // In `defaults` it leaves the choice to pgcm's line. In the section it would come later, and win.
             ["option", "redispatch"] => self.has_redispatch = self.kind != "defaults",
             ["balance", how, ..] => {
-                self.is_hashed = !["roundrobin", "static-rr", "leastconn", "first"].contains(how);
+                let others = ["roundrobin", "static-rr", "leastconn", "first", "random"];
+                self.is_hashed = !others.iter().any(|it| how.starts_with(it));
             }
             ["hash-type", how, ..] => self.is_hash_consistent = *how == "consistent",
             ["bind", places, ..] => {
