@@ -46,9 +46,11 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Comma
         return Err(Exit::Refused);
     }
     if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
-        aside(format_args!(
-            "the check `{name}` cannot be overridden; `pgcm explain {name}` says what to do instead"
-        ));
+        let hint = match Check::named(name) {
+            Check::Other(_) => "no check has that name".to_owned(),
+            _ => format!("`pgcm explain {name}` says what to do instead"),
+        };
+        aside(format_args!("the check `{name}` cannot be overridden; {hint}"));
         return Err(Exit::Usage);
     }
     let mut attempts = ATTEMPTS;
