@@ -22,7 +22,7 @@ use crate::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Route, Severity,
         StoreKind, Verdict, finding::joined, rollout::UPGRADE_TARGET, upgrade::PASSIVE_TARGET,
     },
-    pgbouncer::{Console, all, files::Files, secrets, shown::UNNAMED},
+    pgbouncer::{Console, all, files::Files, secrets},
 };
 
 /// After its start, pgcm first tests PgBouncer's files. The checks wait this long for the result.
@@ -75,10 +75,12 @@ impl ProxyChecks {
 
     /// Where the PgBouncers themselves say that their databases are.
     async fn routes(&self) -> Vec<Route> {
-        Route::group(all::databases(&self.consoles).await.into_iter().map(|it| {
-            let name = if it.name == UNNAMED { "*".to_owned() } else { it.name };
-            (name, it.host.unwrap_or_default(), it.port.parse().unwrap_or_default())
-        }))
+        let shown = all::databases(&self.consoles).await.into_iter();
+        Route::group(
+            shown.map(|it| {
+                (it.name, it.host.unwrap_or_default(), it.port.parse().unwrap_or_default())
+            }),
+        )
     }
 
     /// The salts of the SCRAM secrets that PgBouncer has for its users. `None` if its console does not answer.

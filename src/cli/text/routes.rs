@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     cli::text::page::table,
-    model::{AgentStatus, ClusterView, Route},
+    model::{AgentKind, AgentStatus, ClusterView, Route},
     pgbouncer::backend::Backend,
 };
 
@@ -23,6 +23,13 @@ pub(super) fn lines(agents: &[AgentStatus], view: Option<&ClusterView>) -> Vec<S
     }
     if rows.is_empty() {
         return Vec::new();
+    }
+    // Such a proxy is older, or its PgBouncer is down, or makes its databases on demand and has none now.
+    let is_unknown =
+        |it: &&AgentStatus| it.registration.kind == AgentKind::Proxy && it.routes.is_empty();
+    for agent in agents.iter().filter(is_unknown) {
+        let unknown = rows.entry(("-".to_owned(), "not known".to_owned())).or_default();
+        unknown.push(agent.registration.host.clone());
     }
     let row = |((databases, place), machines): (_, Vec<String>)| {
         let (named, others) = machines.split_at(machines.len().min(NAMED));
@@ -46,6 +53,7 @@ fn place(route: &Route, machine: &str, view: Option<&ClusterView>) -> String {
                     Backend::new(host).seen_from(machine).is_at(Some(name), Some(*address))
                 })?;
             Some(match view.ports.get(name) {
+                Some(_) if view.stopped.iter().any(|it| it == name) => format!("{name} (stopped)"),
                 Some(port) if u32::from(*port) == route.port => {
                     format!("{name} ({})", if name == primary.0 { "primary" } else { "standby" })
                 }

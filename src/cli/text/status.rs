@@ -23,6 +23,8 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
     if let Some(found) = split_brain::finding(&status.agents, None) {
         page.field(Tone::Bad, "DANGER", found.message);
     }
+    // The view, if its roles are known to be the present ones.
+    let mut confirmed = None;
     let primary = match (&status.primary_address, status.cluster.as_ref().map(|it| &it.primary)) {
         (Some(address), Some(Primary { name, .. })) if status.supervise(name).is_none() => format!(
             "{name} ({address}) when last published; its supervise is gone, so this and the standbys may have changed"
@@ -42,6 +44,7 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
             )
         }
         (Some(address), Some(Primary { name, timeline, .. })) => {
+            confirmed = status.cluster.as_ref();
             format!("{name} ({address}), timeline {timeline}")
         }
         (Some(address), None) => address.clone(),
@@ -73,7 +76,7 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         page.detail(format_args!("{action} on {node}; run there:"));
         commands.iter().for_each(|command| page.line(&format!("      {command}")));
     }
-    let routes = routes::lines(&status.agents, status.cluster.as_ref());
+    let routes = routes::lines(&status.agents, confirmed);
     for lines in [standbys(status), routes, agents(status)].iter().filter(|it| !it.is_empty()) {
         page.line("");
         lines.iter().for_each(|line| page.line(line));
@@ -100,12 +103,14 @@ fn lock(attempt: Option<&Attempt>) -> (&'static str, String) {
     }
 }
 
-fn restart(UnfinishedRestart { started_at, is_running, done }: &UnfinishedRestart) -> String {
+fn restart(unfinished: &UnfinishedRestart) -> String {
+    let UnfinishedRestart { started_at, is_running, done, continue_with } = unfinished;
+    let command = continue_with.unwrap_or("the command that began it");
     let done = if done.is_empty() { "no node".to_owned() } else { done.join(", ") };
     let progress = format!("begun {}, done on {done}", ago(started_at));
     match is_running {
         true => format!("running, {progress}"),
-        false => format!("stopped before its end, {progress}; the same command continues it"),
+        false => format!("stopped before its end, {progress}; to continue, run {command}"),
     }
 }
 
@@ -381,19 +386,26 @@ proxy      48 of 50  0.1.0
         let usual = [("app", "172.17.0.4", 5432), ("ro", "pg01,10.9.9.9", 5432)];
         let mut agents = Vec::from_iter((1..=6).map(|it| proxy(&format!("app0{it}"), &usual)));
         agents.extend([
+            agent("pg03", AgentKind::Supervise, None),
+            proxy("app08", &[]),
             proxy("app07", &[("app", "172.17.0.4", 6432), ("app", "172.17.0.4", 6432)]),
             proxy("pg01", &["a", "b", "c", "d", "e"].map(|it| (it, "", 5432))),
         ]);
         let ports = ["pg01", "pg03"].map(|it| (it.to_owned(), 5432)).into();
-        let status = Status { agents, cluster: Some(ClusterView { ports, ..view() }), ..empty() };
+        let (primary_address, cluster) =
+            (Some("172.17.0.4".to_owned()), Some(ClusterView { ports, ..view() }));
+        let mut status = Status { primary_address, cluster, agents, ..empty() };
         let shown = "
 PGBOUNCER ON                           DATABASES           POINTS AT
+app08                                  -                   not known
 pg01                                   a, b, c and 2 more  pg01 (standby)
 app01, app02, app03, app04 and 2 more  app                 pg03 (primary)
 app07                                  app                 pg03:6432
 app01, app02, app03, app04 and 2 more  ro                  pg01 (standby), 10.9.9.9:5432
 ";
         assert!(status.text(80).contains(shown), "{}", status.text(80));
+        status.agents.iter_mut().for_each(|it| it.in_recovery = true);
+        assert!(!status.text(80).contains("(primary)"), "a stale role: {}", status.text(80));
     }
 
     #[test]

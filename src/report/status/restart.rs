@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::{
-    model::{Attempt, LOCK},
+    model::{Attempt, FAILOVER, LOCK},
     operation::restart::{
         ROLLING,
         record::{KEY, Record},
@@ -18,13 +18,18 @@ pub struct UnfinishedRestart {
     pub is_running: bool,
     /// The nodes that are done.
     pub done: Vec<String>,
+    /// `None` if it runs a command for each node. The store has only the hash of that.
+    pub continue_with: Option<&'static str>,
 }
 
 impl UnfinishedRestart {
     pub(super) fn of(snapshot: &Snapshot) -> Option<Self> {
         let Record { started_at, plan, .. } = Record::of(snapshot.get(KEY)?)?;
         let lock: Option<Attempt> = snapshot.get(LOCK).and_then(|it| it.parsed());
-        let is_running = lock.is_some_and(|it| it.purpose == ROLLING.purpose);
-        Some(Self { started_at, is_running, done: plan.done().cloned().collect() })
+        // A restart lends its lock to the step that stops the primary.
+        let is_running = lock.is_some_and(|it| [ROLLING.purpose, FAILOVER].contains(&&*it.purpose));
+        let command = if plan.only_pending { "pgcm restart --pending" } else { "pgcm restart" };
+        let continue_with = plan.command.is_empty().then_some(command);
+        Some(Self { started_at, is_running, done: plan.done().cloned().collect(), continue_with })
     }
 }
