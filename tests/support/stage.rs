@@ -169,6 +169,7 @@ pub fn healthy_primary() -> Scene {
             written: Lsn(0),
             system_identifier: "7".to_owned(),
             streams: false,
+            started_at: None,
             standbys: vec![standby("pg02", "sync"), standby("pg03", "potential")],
         },
     })))

@@ -18,6 +18,10 @@ pub struct LocalFacts {
     pub system_identifier: String,
     /// Whether it is a standby that streams WAL now.
     pub streams: bool,
+    /// When a primary last started its processes, which it also does after the crash of one backend. `None` in recovery,
+    /// and for a role that may not see other sessions.
+    #[serde(default)]
+    pub started_at: Option<String>,
     /// The standbys that are connected to it.
     #[serde(skip)]
     pub standbys: Vec<Standby>,

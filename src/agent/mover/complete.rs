@@ -83,6 +83,7 @@ mod tests {
                 written: Lsn(written),
                 system_identifier: String::new(),
                 streams: false,
+                started_at: None,
                 standbys: standbys.into_iter().collect(),
             })
         }

@@ -27,6 +27,7 @@ fn primary_facts() -> LocalFacts {
         written: Lsn(0),
         system_identifier: "7".to_owned(),
         streams: false,
+        started_at: None,
         standbys: Vec::new(),
     }
 }

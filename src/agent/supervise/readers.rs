@@ -4,7 +4,7 @@
 //! before that poll. So no clocks are compared, and a standby is not late only because its primary is idle.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -25,6 +25,9 @@ pub struct Readers {
     primary: Option<Primary>,
     /// The primary's WAL positions at its recent polls, newest first.
     written: VecDeque<(Instant, Lsn)>,
+    /// When the primary says that it has started, and the poll that first saw this if it was a restart.
+    started_at: Option<String>,
+    restarted: Option<Instant>,
 }
 
 impl Readers {
@@ -35,12 +38,20 @@ impl Readers {
         let reserve = poll_interval * 5 / 2;
         // With a lower limit, a healthy standby would leave and return all the time.
         let limit = max_lag.saturating_sub(reserve).max(reserve);
-        Self { limit, primary: None, written: VecDeque::new() }
+        Self { limit, primary: None, written: VecDeque::new(), started_at: None, restarted: None }
     }
 
     /// From now on a standby is chosen only after it has replayed what the next poll sees.
     pub fn forget(&mut self) {
         self.primary = None;
+    }
+
+    /// Notes when the primary has started, as it says in this `poll`.
+    pub fn note_start(&mut self, poll: Instant, started_at: Option<String>) {
+        if self.started_at.is_some() && started_at.is_some() && self.started_at != started_at {
+            self.restarted = Some(poll);
+        }
+        self.started_at = started_at;
     }
 
     /// Returns the names of the standbys that clients may read from.
@@ -57,6 +68,7 @@ impl Readers {
     ) -> Vec<String> {
         if self.primary.as_ref() != Some(&view.primary) {
             self.written.clear();
+            self.restarted = None;
             self.primary = Some(view.primary.clone());
         }
         let is_first = self.written.is_empty();
@@ -76,8 +88,19 @@ impl Readers {
             // To return, a standby must have replayed more than what is enough to stay.
             polls.is_some_and(|polls| was_fit || polls <= recent.min(1))
         };
-        let replayed = replayed(view, written, cascades).into_iter();
-        replayed.filter(|(name, replayed)| is_fit(name, *replayed)).map(|(name, _)| name).collect()
+        let replayed = replayed(view, written, cascades);
+        // A restart disconnects all standbys for `wal_retrieve_retry_interval`. They have missed nothing while the primary
+        // was down, and it must not get their readers just when it is cold.
+        let has_restarted = self.restarted.is_some_and(|at| poll.duration_since(at) <= self.limit);
+        let earlier = published.filter(|_| has_restarted).into_iter().flat_map(|it| &it.readers);
+        let returning = earlier.filter(|name| {
+            !replayed.contains_key(*name)
+                && !view.stopped.contains(name)
+                && !view.offline.contains(name)
+        });
+        let fit = replayed.iter().filter(|(name, replayed)| is_fit(name, **replayed));
+        let chosen: BTreeSet<&String> = fit.map(|(name, _)| name).chain(returning).collect();
+        chosen.into_iter().cloned().collect()
     }
 }
 
@@ -166,6 +189,26 @@ mod tests {
         let (poll, view) = (world.begun + POLL * 52, &world.published);
         let chosen = world.readers.choose(poll, Lsn(104 << 20), view, &[], Some(&old));
         assert_eq!(chosen, [""; 0]);
+    }
+
+    #[test]
+    fn a_standby_keeps_its_readers_while_it_reconnects_to_a_restarted_primary() {
+        let kept = |started_at: &str, stopped: &[&str]| {
+            let mut world = World::new();
+            world.readers.note_start(world.begun, Some("noon".to_owned()));
+            world.poll(100, 100);
+            assert!(world.poll(102, 102));
+            "disconnected".clone_into(&mut world.published.standbys[0].state);
+            world.published.stopped = stopped.iter().map(|it| (*it).to_owned()).collect();
+            [160, 162, 164, 166].map(|seconds| {
+                let poll = world.begun + Duration::from_secs(seconds);
+                world.readers.note_start(poll, Some(started_at.to_owned()));
+                world.poll(seconds, 102)
+            })
+        };
+        assert_eq!(kept("later", &[]), [true, true, true, false]);
+        assert_eq!(kept("later", &["pg02"]), [false; 4]);
+        assert_eq!(kept("noon", &[]), [false; 4], "the standby itself has failed");
     }
 
     #[test]

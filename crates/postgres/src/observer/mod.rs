@@ -162,6 +162,9 @@ const FACTS: &str = "
                CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END,
                '0/0'), 0)::bigint AS written,
            (SELECT system_identifier::text FROM pg_control_system()) AS system_identifier,
+           CASE WHEN NOT pg_is_in_recovery()
+                THEN (SELECT max(backend_start)::text FROM pg_stat_activity WHERE backend_type = 'checkpointer')
+                END AS started_at,
            EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') AS streams";
 
 /// Logical walsenders and backup tools are not standbys. A session in state `startup` has not asked for WAL: usually

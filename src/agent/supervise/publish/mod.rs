@@ -316,6 +316,8 @@ impl<P: LocalPostgres> Publisher<P> {
             (Ok((seen, Decision::Publish(mut ours))), Ok(keys)) => {
                 let written = local.as_ref().map(|it| it.written).unwrap_or_default();
                 let published = stored.view.as_ref();
+                self.readers
+                    .note_start(begun, local.as_ref().ok().and_then(|it| it.started_at.clone()));
                 ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
                 if self.store.is_passive() {
                     // They are fenced until they have replayed the opening.

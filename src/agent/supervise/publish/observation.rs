@@ -198,6 +198,7 @@ mod tests {
                 written: Lsn(0),
                 system_identifier: String::new(),
                 streams,
+                started_at: None,
                 standbys: Vec::new(),
             };
             let stored =
