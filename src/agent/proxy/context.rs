@@ -63,7 +63,10 @@ struct StandbyVariable {
 
 impl Context {
     pub fn new(address: IpAddr, view: Option<&ClusterView>) -> Self {
-        let standbys = view.map(connected);
+        let usable = view.map(usable);
+        let is_connected = |it: &&StandbyVariable| ![DISCONNECTED, DETACHED].contains(&&*it.state);
+        let standbys =
+            usable.as_ref().map(|all| all.iter().filter(is_connected).cloned().collect());
         let port = view.and_then(|view| view.ports.get(&view.primary.name).copied());
         let usual_port = port.and(view.and_then(|view| view.usual_port));
         let is_reader = |standby: &&StandbyVariable| {
@@ -73,7 +76,8 @@ impl Context {
         };
         Self {
             local_or_primary: Server { address, port },
-            readers: standbys.iter().flatten().filter(is_reader).cloned().collect(),
+            // A reader may be reconnecting to a primary that has restarted.
+            readers: usable.iter().flatten().filter(is_reader).cloned().collect(),
             standbys,
             host: address.to_string(),
             port,
@@ -162,16 +166,13 @@ impl Context {
     }
 }
 
-/// The standbys of `view` that templates may use: connected, with an address, and with a name of their own.
-fn connected(view: &ClusterView) -> Vec<StandbyVariable> {
+/// The standbys of `view` that templates may use: with an address, and with a name of their own.
+fn usable(view: &ClusterView) -> Vec<StandbyVariable> {
     // Of several servers with one name, nobody knows which one is the node.
     let duplicates = standby::duplicates(&view.standbys);
-    let connected = view.standbys.iter().filter(|standby| {
-        ![DISCONNECTED, DETACHED].contains(&standby.state.as_str())
-            && !duplicates.contains_key(&*standby.name)
-    });
+    let unique = view.standbys.iter().filter(|standby| !duplicates.contains_key(&*standby.name));
     // The cluster manager may know only the host name of one that streams from another standby.
-    let connected = connected.filter(|standby| standby.address.is_some());
+    let usable = unique.filter(|standby| standby.address.is_some());
     let follower = |standby: &Standby| StandbyVariable {
         name: standby.name.clone(),
         address: standby.address,
@@ -179,7 +180,7 @@ fn connected(view: &ClusterView) -> Vec<StandbyVariable> {
         state: standby.state.clone(),
         sync_state: standby.sync_state.clone(),
     };
-    connected.map(follower).collect()
+    usable.map(follower).collect()
 }
 
 /// The port of Postgres in example clusters. No template has it by itself, so it shows where one uses `port`.
@@ -260,6 +261,16 @@ mod tests {
         assert_eq!(found[2..4], ["10.0.0.3", "10.0.0.2"]);
         assert_eq!(found[4..7], ["10.0.0.2", "10.0.0.3", "10.0.0.2"]);
         assert_eq!(found[7..], ["10.0.0.3", "10.0.0.2", "10.0.0.3"]);
+    }
+
+    #[test]
+    fn a_reader_that_reconnects_is_no_connected_standby() {
+        let mut view = view("10.0.0.1");
+        DISCONNECTED.clone_into(&mut view.standbys[0].state);
+        view.readers = vec!["pg02".to_owned()];
+        let source = "{{ readers | join(',', attribute='address') }}/{{ standbys | length }}";
+        let context = Context::new(view.primary.address, Some(&view));
+        assert_eq!(render("t", source, &context).expect("renders"), "10.0.0.2/0");
     }
 
     #[test]

@@ -121,7 +121,8 @@ pub fn add_cascades(view: &mut ClusterView, cascades: Vec<Cascade>) {
 /// Gives each standby in `view` the address where clients reach it, which its own supervise has `registered`. The
 /// primary knows only the address from which it replicates.
 ///
-/// If a supervise is stopped, the address that was `published` stays until its standby replicates from another one.
+/// If a supervise is stopped, the address that was `published` stays until its standby replicates from another one. A
+/// reader that is reconnecting keeps its address too.
 pub fn add_addresses(
     view: &mut ClusterView,
     registered: &BTreeMap<String, IpAddr>,
@@ -133,7 +134,13 @@ pub fn add_addresses(
         published.standbys.iter().find(|it| it.name == *name)?.address
     };
     for standby in &mut view.standbys {
-        let Some(source) = standby.address else { continue };
+        let Some(source) = standby.address else {
+            if view.readers.contains(&standby.name) {
+                let mut earlier = published.into_iter().flat_map(ClusterView::others);
+                standby.address = earlier.find(|(name, _)| *name == standby.name).map(|it| it.1);
+            }
+            continue;
+        };
         let known = registered.get(&standby.name).copied();
         let reached = known.or_else(|| last(&standby.name, source)).unwrap_or(source);
         if reached != source {
