@@ -1,8 +1,12 @@
 //! Enters pgcm's [`hook`](super::hook) into the configuration that all members share.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
+use pgcm_postgres::observer as server;
 
 use crate::{
     config::{Postgres, check::is_stop_hook},
@@ -44,29 +48,86 @@ pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String
 
 /// What the member's own files say about the hook. Finding them takes long next to many processes, so they are remembered.
 #[derive(Default)]
-pub(super) struct OwnFiles(Mutex<Option<(Instant, Option<Settings>)>>);
+pub(super) struct OwnFiles {
+    settings: Mutex<Option<(Instant, Option<Settings>)>>,
+    /// The files of the hook that Postgres did not see, and when it was asked.
+    unseen: Mutex<Option<(Instant, Vec<String>)>>,
+}
 
 impl OwnFiles {
+    fn settings(&self, api: &Api) -> Option<Settings> {
+        let mut known = self.settings.lock();
+        known.take_if(|(read, _)| read.elapsed() >= MEMORY);
+        known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.clone()
+    }
+
     /// A suggestion if the member with this `api` does not run the command.
     pub(super) fn missing(&self, api: &Api, dynamic: &Dynamic) -> Option<Finding> {
-        let mut known = self.0.lock();
-        known.take_if(|(read, _)| read.elapsed() >= MEMORY);
-        let own = known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.as_ref();
+        let own = self.settings(api);
         missing(
             &api.hook_command,
             dynamic,
-            own.and_then(Settings::before_stop),
-            own.map(Settings::postgres_port),
+            own.as_ref().and_then(Settings::before_stop),
+            own.as_ref().map(Settings::postgres_port),
         )
     }
+
+    /// The same, or a suggestion if the command would not reach the supervise that listens at `socket`.
+    ///
+    /// Patroni may have another container than supervise. Its `postgres` has the same one, and so sees the same files.
+    pub(super) async fn problem(
+        &self,
+        api: &Api,
+        dynamic: &Dynamic,
+        (postgres, socket): (&server::Postgres, &Path),
+    ) -> Option<Finding> {
+        if let Some(finding) = self.missing(api, dynamic) {
+            return Some(finding);
+        }
+        let mut known = self.unseen.lock().clone().filter(|(asked, _)| asked.elapsed() < MEMORY);
+        if known.is_none() && socket.exists() {
+            let own = self.settings(api);
+            let command = command(dynamic, own.as_ref().and_then(Settings::before_stop));
+            let unseen = postgres.unseen_files(&needed_files(command, socket)).await;
+            known = Some((Instant::now(), unseen.unwrap_or_default()));
+            self.unseen.lock().clone_from(&known);
+        }
+        let unseen = known.filter(|(_, it)| !it.is_empty())?.1.join(" and ");
+        Some(Check::Safeguards.warn(
+            format!(
+                "pgcm's stop hook cannot work, because Postgres and its Patroni do not see {unseen}; so clients get errors \
+                 when Patroni stops Postgres"
+            ),
+            "let Patroni's container share that directory with `pgcm supervise`, and remove any other mount that hides it",
+        ))
+    }
+}
+
+/// The command that the member runs. `own` is the one in its own files.
+fn command<'a>(dynamic: &'a Dynamic, own: Option<&'a str>) -> &'a str {
+    own.or(dynamic.postgresql["before_stop"].as_str()).unwrap_or_default()
+}
+
+/// The value of the hook's option `name`.
+fn option<'a>(command: &'a str, name: &str) -> Option<&'a str> {
+    first_command(command).split([' ', '=']).skip_while(|it| *it != name).nth(1)
+}
+
+/// The program of the hook's `command`, and the place at which it expects the `socket` of supervise.
+fn needed_files(command: &str, socket: &Path) -> Vec<String> {
+    let moved = option(command, "--run-directory").zip(socket.file_name());
+    let socket =
+        moved.map_or(socket.to_owned(), |(directory, name)| Path::new(directory).join(name));
+    let program = command.split_whitespace().next().map(str::to_owned);
+    let all = program.into_iter().chain([socket.display().to_string()]);
+    all.filter(|it| it.starts_with('/')).collect()
 }
 
 /// The member's Postgres has this `port`. `own` is the command in its own files.
 fn missing(hook: &str, dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Finding> {
-    let command = own.or(dynamic.postgresql["before_stop"].as_str()).unwrap_or_default();
-    let ours = first_command(command);
-    let mut options = ours.split([' ', '=']).skip_while(|it| *it != "--port");
-    let called = options.nth(1).map_or(Some(Postgres::default().port), |it| it.parse().ok());
+    let ours = first_command(command(dynamic, own));
+    let called =
+        option(ours, "--port").map_or(Some(Postgres::default().port), |it| it.parse().ok());
     let acts =
         is_stop_hook(ours) && (port.is_none() || called == port || ours.contains("--own-port"));
     let words = "Patroni does not run pgcm's hook, so `patronictl switchover` and `restart` cause client errors";
@@ -148,6 +209,18 @@ mod tests {
             installed(hook, Some("/opt/drain"), Some(5432)),
             format!("{hook} -- /opt/drain")
         );
+    }
+
+    #[test]
+    fn the_hook_needs_its_program_and_the_socket_where_it_looks_for_that() {
+        let socket = Path::new("/run/pgcm/before-stop-5432");
+        for (command, expected) in [
+            (COMMAND, "/usr/bin/pgcm /run/pgcm/before-stop-5432"),
+            ("pgcm before-stop -- /opt/own --run-directory /own", "/run/pgcm/before-stop-5432"),
+            ("/a/pgcm before-stop --run-directory=/tmp/b", "/a/pgcm /tmp/b/before-stop-5432"),
+        ] {
+            assert_eq!(needed_files(command, socket).join(" "), expected);
+        }
     }
 
     #[test]

@@ -329,9 +329,10 @@ impl ClusterManager for PatroniManager {
         let Ok((cluster, dynamic)) = seen else { return (None, health) };
         let own = cluster.members.iter().find(|it| it.name == self.node);
         health.needs_restart = own.is_some_and(|it| values::is_true(&it.pending_restart));
-        health
-            .suggestions
-            .extend(self.socket.as_ref().and_then(|_| self.own_files.missing(&self.api, &dynamic)));
+        if let Some(socket) = &self.socket {
+            let problem = self.own_files.problem(&self.api, &dynamic, (&self.postgres, socket));
+            health.suggestions.extend(problem.await);
+        }
         (Some(self.observation(&cluster, &dynamic)), health)
     }
 }

@@ -29,6 +29,7 @@ pub mod start_test;
 pub mod supplies;
 pub mod synchronous_commit;
 mod unlogged;
+mod unseen_files;
 mod upstream;
 pub mod walsenders;
 
