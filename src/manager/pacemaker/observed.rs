@@ -86,15 +86,20 @@ pub(super) fn observation(view: &PacemakerView) -> Observation {
     }
 }
 
+/// Whether the `node` with this `claim` is meant to run Postgres.
+///
+/// A node that only votes is banned, and has at most the claim that a primary gives each node which does not stream. PAF
+/// sets only the promotion score.
+pub(super) fn has_had_postgres(view: &PacemakerView, node: &Node, claim: Option<&str>) -> bool {
+    let is_banned = view.bans.iter().any(|it| it.node == node.name && it.is_configured());
+    node.attributes.contains_key(&format!("master-{}", view.resource))
+        || attribute(view, node, "status").is_some()
+        || claim.is_some_and(|it| !(is_banned && it == "DISCONNECT"))
+}
+
 fn member(view: &PacemakerView, node: &Node) -> Member {
     let runs = view.instance(&node.name).is_some();
-    // A node that only votes is banned, and has at most the mark that a primary gives each node which does not stream. PAF
-    // sets only the promotion score.
-    let is_banned = view.bans.iter().any(|it| it.node == node.name && it.is_configured());
-    let had_postgres = node.attributes.contains_key(&format!("master-{}", view.resource))
-        || attribute(view, node, "status").is_some()
-        || attribute(view, node, "data-status")
-            .is_some_and(|it| !(is_banned && it == "DISCONNECT"));
+    let had_postgres = has_had_postgres(view, node, attribute(view, node, "data-status"));
     Member {
         name: node.name.clone(),
         address: attribute(view, node, "address").and_then(|address| address.parse().ok()),

@@ -18,6 +18,7 @@ use crate::{
         pacemaker::{
             AGENT, PacemakerManager,
             attributes::{self, LIFETIMES},
+            observed::has_had_postgres,
             obstacles,
             profile::Pacemaker,
             setup::manager,
@@ -62,7 +63,7 @@ fn waiting(view: &PacemakerView) -> Vec<String> {
 pub(super) fn unfinished(view: &PacemakerView) -> Option<Finding> {
     let claim = format!("{}-data-status", view.resource);
     let has_postgres =
-        |it: &&Node| it.attributes.contains_key(&claim) && !is_kept_out(view, &it.name);
+        |it: &&Node| has_had_postgres(view, it, it.attributes.get(&claim).map(String::as_str));
     progress(view, view.nodes.iter().filter(has_postgres).map(|it| it.name.clone()).collect())
         .finding()
 }
@@ -72,18 +73,16 @@ fn progress(view: &PacemakerView, nodes: Vec<String>) -> Progress {
     Progress { nodes, waiting: waiting(view), primary }
 }
 
-fn is_kept_out(view: &PacemakerView, node: &str) -> bool {
-    view.bans.iter().any(|it| it.node == node && it.is_configured())
-}
-
-/// The nodes that run Postgres. One that only votes is banned, and has at most the claim of a node that does not stream.
+/// The nodes that run Postgres. Only the `cib` has the claims of those that are offline.
 fn nodes(view: &PacemakerView, cib: &Element, own: &str) -> Vec<String> {
     let claim = format!("{}-data-status", view.resource);
-    let has_postgres = |name: &String| match attributes::of(cib, name, "forever").get(&*claim) {
-        Some(&"DISCONNECT") => !is_kept_out(view, name),
-        other => other.is_some() || name == own || view.instance(name).is_some(),
+    let has_postgres = |node: &&Node| {
+        let claim = attributes::of(cib, &node.name, "forever").get(&*claim).copied();
+        node.name == own
+            || view.instance(&node.name).is_some()
+            || has_had_postgres(view, node, claim)
     };
-    view.nodes.iter().map(|it| it.name.clone()).filter(has_postgres).collect()
+    view.nodes.iter().filter(has_postgres).map(|it| it.name.clone()).collect()
 }
 
 /// A node on which Postgres may run.
