@@ -76,6 +76,17 @@ impl<'a> Patronictl<'a> {
         Ok(serde_json::from_str(&self.run(&["list", "-f", "json", scope], String::new()).await?)?)
     }
 
+    /// Whether Patroni's store has this system `identifier` for the cluster `scope`. Only the title of a table shows it,
+    /// which is cut at the width of the table.
+    pub(super) async fn has_identifier(
+        &self,
+        scope: &str,
+        identifier: u64,
+    ) -> Result<bool, ManagerError> {
+        let table = self.run(&["list", "--extended", scope], String::new()).await?;
+        Ok(table.contains(&format!("({identifier})")))
+    }
+
     /// Deletes all that Patroni's store has about the cluster `scope`.
     pub(super) async fn remove(&self, scope: &str) -> Result<(), ManagerError> {
         let members = self.members(scope).await?;

@@ -33,6 +33,7 @@ mod undo;
 mod upgrade;
 mod values;
 mod vip_manager;
+mod wait;
 mod yaml;
 mod yaml_edit;
 

@@ -4,17 +4,14 @@
 
 use std::{path::PathBuf, slice::from_ref, time::Duration};
 
-use pgcm_postgres::recovery::Server;
+use pgcm_postgres::{control_file::ControlFile, recovery::Server};
 use pgcm_system::{
-    error::chain,
     files::{self, Owner},
-    poll::Poller,
     proc,
     running::Running,
     user::Identity,
 };
 use serde_json::{Map, Value, json};
-use tokio::time::timeout;
 
 use crate::{
     config::Config,
@@ -23,12 +20,13 @@ use crate::{
         ManagerError,
         patroni::{
             answers::{CACHE, Cluster, Dynamic},
-            api::Api,
+            api::{Api, PatroniError},
             ctl::Patronictl,
             members::leaders,
             profile::Patroni,
             running,
             setup::{api, as_service},
+            values, wait,
         },
         restore::{Progress, Restore, Words},
         setup::USER,
@@ -40,9 +38,6 @@ const KEY: &str = "pgcm-restore";
 /// Limit for a change that Patroni makes in one of its next loops.
 const CHANGE: Duration = Duration::from_secs(120);
 const START: Duration = Duration::from_secs(600);
-/// A primary with the right system identifier has the leader lock after this long.
-const LOCK_DUE: Duration = Duration::from_secs(12);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 enum RestoreError {
@@ -50,6 +45,8 @@ enum RestoreError {
     Stopped(String),
     #[error("Patroni has no scope or postgresql.data_dir")]
     Incomplete,
+    #[error("the data directory has no readable global/pg_control")]
+    NoControlFile,
     #[error("pgcm cannot restore a cluster of Citus, or a standby cluster")]
     Unsupported,
     #[error(
@@ -74,22 +71,13 @@ pub(super) fn progress(cluster: &Cluster, dynamic: &Dynamic) -> Progress {
     }
 }
 
-/// Asks `is_done` until it says yes. An error counts as no, because Patroni refuses a change that meets another one.
+/// Asks `is_done` as the user of Patroni until it says yes.
 async fn until<F: Future<Output = Result<bool, ManagerError>>>(
     what: &'static str,
     is_done: impl Fn() -> F,
 ) -> Result<(), ManagerError> {
-    let poller = Poller::new(CHANGE, POLL_INTERVAL);
-    loop {
-        let why = match as_service(is_done()).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => String::new(),
-            Err(error) => format!(" ({})", chain(&*error)),
-        };
-        if !poller.again().await {
-            return Err(RestoreError::Late { what, why }.into());
-        }
-    }
+    let done = wait::until(CHANGE, || as_service(is_done())).await;
+    Ok(done.map_err(|why| RestoreError::Late { what, why })?)
 }
 
 async fn configure(api: &Api, change: &Value) -> Result<(), ManagerError> {
@@ -119,6 +107,12 @@ pub(super) async fn end_waiting(api: &Api, node: &str) -> Result<(), ManagerErro
     Ok(())
 }
 
+/// Removes what a restore has left, if somebody has ended its pause by hand. A later pause would look like that restore.
+pub(super) async fn remove_if_resumed(api: &Api, now: &Dynamic) -> Result<(), PatroniError> {
+    let is_left = !now.restore.is_null() && !values::is_true(&now.pause);
+    if is_left { api.configure(&json!({KEY: null})).await } else { Ok(()) }
+}
+
 async fn resume(api: &Api) -> Result<(), ManagerError> {
     configure(api, &json!({"pause": null, KEY: null})).await
 }
@@ -129,11 +123,21 @@ fn process(config: &Config) -> Result<Running, RestoreError> {
     running::with_api(url).map(|(it, _)| it).ok_or_else(|| RestoreError::Stopped(url.clone()))
 }
 
-/// Deletes the old cluster from Patroni's store. The leader then stores its configuration and its system identifier.
-async fn remove_cluster(config: &Config, server: &Server, api: &Api) -> Result<(), ManagerError> {
+/// Deletes the cluster from Patroni's store, if it has another system identifier than the `server`. Patroni would refuse
+/// that the leader lock. The leader then stores its configuration and its system identifier.
+async fn remove_other_cluster(
+    config: &Config,
+    server: &Server,
+    api: &Api,
+) -> Result<(), ManagerError> {
     let own = api.own().await?;
     let scope = own.patroni["scope"].as_str().ok_or(RestoreError::Incomplete)?;
-    Patronictl::like(&server.user, &process(config)?)?.remove(scope).await
+    let data = ControlFile::read(&server.data).ok_or(RestoreError::NoControlFile)?;
+    let patronictl = Patronictl::like(&server.user, &process(config)?)?;
+    if !patronictl.has_identifier(scope, data.system_identifier).await? {
+        patronictl.remove(scope).await?;
+    }
+    Ok(())
 }
 
 #[tonic::async_trait]
@@ -219,12 +223,8 @@ impl Restore for Patroni {
         let cache = server.data.join(CACHE);
         as_service(async { files::replace(&cache, shared.to_string(), Owner::Writer) }).await?;
         as_service(api.restart(START)).await?;
-        let led = || until_led(&api, "take the leader lock", from_ref(node));
-        // Patroni does not show the system identifier in its store. It only refuses the lock to data with another one.
-        if timeout(LOCK_DUE, led()).await.is_err() {
-            as_service(remove_cluster(config, server, &api)).await?;
-            led().await?;
-        }
+        as_service(remove_other_cluster(config, server, &api)).await?;
+        until_led(&api, "take the leader lock", from_ref(node)).await?;
         // The leader may have stored a configuration from before the last change.
         configure(&api, &shared).await?;
         end_waiting(&api, node).await

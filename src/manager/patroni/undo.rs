@@ -13,7 +13,7 @@ use crate::{
             PatroniManager,
             answers::BeforeStrict,
             api::{Api, PatroniError},
-            shortcut,
+            restore, shortcut,
         },
     },
     model::{Attempt, FAILOVER, LOCK},
@@ -25,7 +25,7 @@ pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
     let strictness = async {
         let mut context = context.clone();
         while context.next_as_primary().await.is_some() {
-            if let Err(error) = strict_mode_and_count(&manager.api, &context.store).await {
+            if let Err(error) = put_back(&manager.api, &context.store).await {
                 warn!(context.log, "cannot restore the settings of Patroni, trying again";
                     "event" => "patroni.count.fail", "error" => %chain(&error));
             }
@@ -48,9 +48,10 @@ pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
     tokio::join!(strictness, mode);
 }
 
-/// Restores `synchronous_mode_strict` and `synchronous_node_count`.
-async fn strict_mode_and_count(api: &Api, store: &Store) -> Result<(), PatroniError> {
+/// Restores `synchronous_mode_strict` and `synchronous_node_count`, and removes what a restore has left.
+async fn put_back(api: &Api, store: &Store) -> Result<(), PatroniError> {
     let now = api.dynamic().await?;
+    restore::remove_if_resumed(api, &now).await?;
     if let Some(before) = &now.before_strict
         && !is_needed(store, &before.until).await
     {

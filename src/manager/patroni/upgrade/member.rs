@@ -2,14 +2,14 @@
 
 use std::{path::Path, time::Duration};
 
-use pgcm_system::{error::chain, files, poll::Poller};
+use pgcm_system::files;
 use serde_json::{Value, json};
 
 use crate::{
     config,
     manager::{
         ManagerError,
-        patroni::{answers::CACHE, api::Api, members::runs},
+        patroni::{answers::CACHE, api::Api, members::runs, wait},
         upgrade::{Site, Waiting},
     },
 };
@@ -48,23 +48,14 @@ impl<'a> Member<'a> {
         Ok(Self { site, api: site.as_user(async { Api::new(&section) }).await? })
     }
 
-    /// Asks `is_done` as the user of Postgres until it says yes. An error counts as no, because Patroni may be starting.
+    /// Asks `is_done` as the user of Postgres until it says yes.
     pub(super) async fn until<F: Future<Output = Result<bool, ManagerError>>>(
         &self,
         what: &str,
         is_done: impl Fn() -> F,
     ) -> Result<(), ManagerError> {
-        let poller = Poller::new(PATIENCE, Duration::from_millis(300));
-        loop {
-            let words = match self.site.as_user(is_done()).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => what.to_owned(),
-                Err(error) => format!("{what}: {}", chain(&*error)),
-            };
-            if !poller.again().await {
-                return Err(Waiting(words).into());
-            }
-        }
+        let done = wait::until(PATIENCE, || self.site.as_user(is_done())).await;
+        Ok(done.map_err(|why| Waiting(format!("{what}{why}")))?)
     }
 
     /// Waits until this member has applied a dynamic configuration that `fits`, and has saved it in `data`.
