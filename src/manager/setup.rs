@@ -78,6 +78,11 @@ pub trait Setup: Sync {
     /// If this node `is_last`, undoes that, and removes what a failover has left.
     async fn leave(&self, config: &Config, is_last: bool) -> Result<(), ManagerError>;
 
+    /// Fails if this node is known to be unable to reach the others.
+    async fn check_membership(&self, _: &Config) -> Result<(), ManagerError> {
+        Ok(())
+    }
+
     /// What [`Self::rebuild`] would do on this node, which is not the primary.
     async fn copy(&self, config: &Config) -> Result<Copy, ManagerError>;
 

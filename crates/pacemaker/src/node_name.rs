@@ -13,6 +13,11 @@ pub fn of(host: &str) -> Option<String> {
     same(host, &names(&text)).map(str::to_owned)
 }
 
+/// Whether Corosync's configuration has more than one node.
+pub fn are_several() -> bool {
+    files::read(Path::new(CONFIGURATION)).is_ok_and(|text| names(&text).len() > 1)
+}
+
 /// The names in the blocks `node { … }`. Without `name`, Pacemaker uses `ring0_addr` if that is not an address.
 fn names(text: &str) -> Vec<&str> {
     let lines: Vec<&str> = text.lines().collect();

@@ -8,6 +8,7 @@ mod configuration;
 mod constraints;
 pub mod failed_action;
 mod fencing_delay;
+mod loopback;
 mod observed;
 pub mod obstacles;
 pub mod profile;

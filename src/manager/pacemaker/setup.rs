@@ -115,6 +115,7 @@ impl Setup for Pacemaker {
         }
         let (host, mut usual) = (address::host_name()?, Config::default());
         usual.node.name = node_name::of(&host).unwrap_or(host);
+        self.check_membership(&usual).await?;
         let cib = manager(&usual).pacemaker.cib().await?;
         let (all, mut locals) = (resources(&cib), Vec::new());
         for (_, resource) in &all {
@@ -228,6 +229,10 @@ impl Setup for Pacemaker {
             manager.delete(&format!("//acl_role[@id='{ROLE}']")).await?;
         }
         Ok(())
+    }
+
+    async fn check_membership(&self, config: &Config) -> Result<(), ManagerError> {
+        Ok(manager(config).refuse_loopback().await?)
     }
 
     async fn copy(&self, config: &Config) -> Result<Copy, ManagerError> {
