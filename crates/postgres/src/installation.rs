@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 
 use pgcm_system::files;
 
+/// From this version on, Postgres has no `stats_temp_directory`. Debian's is missing after a reboot.
+pub const STATISTICS_IN_MEMORY: u32 = 15;
+
 /// The major version in `postgres (PostgreSQL) 17.11 (Debian …)` or in `17`.
 pub fn major_version(text: &str) -> Option<u32> {
     let text = text.trim();

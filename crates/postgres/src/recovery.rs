@@ -19,13 +19,15 @@ use crate::{
     archive_switch::switched,
     conf::TARGETS,
     control_file::ControlFile,
-    installation::major_version,
+    installation::{STATISTICS_IN_MEMORY, major_version},
     pid_file::{Phase, PidFile, is_server},
     server_log,
 };
 
 /// In the data directory. It stays only after a failure.
 const LOG: &str = "pgcm-restore.log";
+/// The settings of the resource agent, in the data directory.
+const OF_AGENT: &str = "pgcm.conf";
 const SIGNAL: &str = "recovery.signal";
 /// The content of a [`SIGNAL`] that the operator has not asked for. Postgres ignores it.
 const WITHOUT_ARCHIVE: &str = "pgcm restore: only the WAL in this directory\n";
@@ -34,8 +36,6 @@ const MOST_TIMELINES: u32 = 10_000;
 const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// From this version on, Postgres has no `stats_temp_directory`. Debian's is missing after a reboot.
-const STATISTICS_IN_MEMORY: u32 = 15;
 
 /// What keeps clients and subscriptions away, lets the recovery end by itself, and makes its log readable.
 const OPTIONS: [&str; 13] = [
@@ -80,6 +80,16 @@ pub enum RecoveryError {
     Late(Duration),
 }
 
+/// Where a recovery will end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    /// As the setting that says so.
+    At(String),
+    End,
+    /// Only the recovery will show it.
+    Unknown,
+}
+
 /// The Postgres of one node. Call its methods with the rights of its `user`.
 #[derive(Debug, Clone)]
 pub struct Server {
@@ -108,6 +118,29 @@ impl Server {
     pub fn is_recovering(&self) -> bool {
         let sockets = PidFile::listens(&self.data).and_then(|(_, directory)| directory);
         self.runs() && sockets.as_deref() == Some(&self.data)
+    }
+
+    /// Where [`Self::recover`] would end. Changes nothing.
+    pub async fn target(&self) -> Target {
+        let is_asked = files::read(&self.data.join(SIGNAL)).is_ok_and(|it| it != WITHOUT_ARCHIVE);
+        // That file can hide a target until the recovery empties it.
+        let is_hidden = files::read(&self.data.join(OF_AGENT)).is_ok_and(|it| !it.is_empty());
+        match self.configured_target().await {
+            Ok(Some(target)) if is_asked => Target::At(target),
+            Ok(None) if !is_hidden => Target::End,
+            _ => Target::Unknown,
+        }
+    }
+
+    /// The setting that names a recovery target, with its value.
+    async fn configured_target(&self) -> Result<Option<String>, RecoveryError> {
+        for name in TARGETS {
+            let value = self.setting(name).await?;
+            if !value.is_empty() {
+                return Ok(Some(format!("{name} = {value}")));
+            }
+        }
+        Ok(None)
     }
 
     /// Stops it if it runs.
@@ -186,7 +219,7 @@ impl Server {
 
     /// The resource agent's settings in a backup would hide the archive, and clear a recovery target.
     fn remove_leftovers(&self) -> Result<(), RecoveryError> {
-        let [agents, altered] = ["pgcm.conf", "postgresql.auto.conf"].map(|it| self.data.join(it));
+        let [agents, altered] = [OF_AGENT, "postgresql.auto.conf"].map(|it| self.data.join(it));
         if agents.exists() {
             // The operator's file may insist on it.
             files::replace(&agents, "", Owner::Writer)?;
@@ -228,12 +261,8 @@ impl Server {
         newest: u32,
     ) -> Result<Vec<String>, RecoveryError> {
         // Other data may have a target from an earlier recovery.
-        for name in TARGETS.iter().filter(|_| is_backup) {
-            let value = self.setting(name).await?;
-            if !value.is_empty() {
-                let (target, signal) = (format!("{name} = {value}"), self.data.join(SIGNAL));
-                return Err(RecoveryError::IgnoredTarget { target, signal });
-            }
+        if is_backup && let Some(target) = self.configured_target().await? {
+            return Err(RecoveryError::IgnoredTarget { target, signal: self.data.join(SIGNAL) });
         }
         // Postgres takes the first timeline without a history file. With one that the cluster has had, it would overwrite
         // files in the archive.

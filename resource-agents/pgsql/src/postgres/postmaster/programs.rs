@@ -3,6 +3,7 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
+use pgcm_postgres::installation::STATISTICS_IN_MEMORY;
 use pgcm_system::{command::Output, proc, shell};
 use tokio::time::Instant;
 
@@ -22,9 +23,6 @@ const SHOWS_UP: Duration = Duration::from_secs(5);
 
 /// Since this version, `pg_rewind` can read a configuration file outside the data directory.
 const REWIND_TAKES_CONFIG: u32 = 15;
-
-/// Since this version, Postgres keeps its statistics in memory.
-const STATISTICS_IN_MEMORY: u32 = 15;
 
 impl Postmaster {
     /// Reads the control file.
