@@ -24,7 +24,7 @@ use crate::{
         status::gather::{ask_all, assemble, read, seen},
     },
     rpc::PeerOptions,
-    setup::listing,
+    setup::{later, listing},
     shutdown::signalled,
     wiring,
 };
@@ -81,6 +81,8 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
     }
     let forgotten = listing::forgotten(&config.source.path, &snapshot.machines());
     found.extend(forgotten.clone().map(ReportedFinding::from));
+    let unmanaged = Box::pin(later::unmanaged(&config.source.path)).await.unwrap_or_default();
+    found.extend(unmanaged.into_iter().map(ReportedFinding::from));
     let agents = snapshot.entries.iter().filter_map(|entry| entry.key.strip_prefix(AGENTS));
     // The list of expected agents cannot name a newer kind.
     let agents: Vec<&str> = agents.filter(|name| Expected::parse(name).is_some()).collect();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use nix::unistd::geteuid;
 use pgcm_postgres::observer::{LocalPostgres, Postgres};
 use pgcm_system::user::Identity;
 use slog::Logger;
@@ -20,7 +19,6 @@ use crate::{
     },
     setup,
     shutdown::signalled,
-    wiring,
 };
 
 /// After its start, a standby replays what was written during the copy.
@@ -28,8 +26,6 @@ const STREAMS: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]
 enum RebuildError {
-    #[error("run this as root, on the node itself")]
-    NotRoot,
     #[error("{0} is the primary; run this on a standby")]
     IsPrimary(String),
     #[error(
@@ -74,15 +70,13 @@ pub(super) async fn run(mut config: Config, args: setup_args::Rebuild, _: Logger
 
 /// Also gives `config` the name of this node.
 async fn plan(config: &mut Config) -> Result<Copy, ManagerError> {
-    if !geteuid().is_root() || !config.postgres.host.is_empty() {
-        return Err(RebuildError::NotRoot.into());
-    }
-    config.node.name = wiring::node_name(config)?;
+    setup::as_root_on_node(config)?;
+    let manager = profile::of(config.manager).setup();
+    manager.check_membership(config).await?;
     let restore = profile::of(config.manager).restore().progress(config).await?;
     if let Some(finding) = restore.finding().filter(|_| restore.stage() != Stage::Started) {
         return Err(finding.to_string().into());
     }
-    let manager = profile::of(config.manager).setup();
     match manager.nodes(config).await?.into_iter().find(|it| it.is_primary) {
         None => Err(RebuildError::NoPrimary.into()),
         Some(primary) if primary.name == config.node.name => {

@@ -143,7 +143,11 @@ fn unfinished(error: &SetupError) -> Exit {
 
 fn last_words(plan: &Plan, joined: &Joined) -> String {
     let Joined { missing, for_haproxy, haproxy_error, readers_sections } = joined;
-    let mut text = format!("{} has joined.\n", plan.config.node.name);
+    let mut text = if plan.only_adds() {
+        "pgcm manages that PgBouncer now.\n".to_owned()
+    } else {
+        format!("{} has joined.\n", plan.config.node.name)
+    };
     if !readers_sections.is_empty() {
         text += &format!(
             "\nIn HAProxy before 3.2, a new reader can hang if its standby has just stopped. To send such readers to another \

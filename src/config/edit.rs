@@ -17,6 +17,24 @@ const SHIPPED: &str = include_str!("../../deploy/packages/config.toml");
 /// # Errors
 /// If the text is not a valid configuration, before or afterwards.
 pub fn completed(path: &Path, text: &str, found: &Config) -> Result<(String, Config), ConfigError> {
+    edited(path, text, found, |given, usual| given == usual)
+}
+
+/// The same with all settings of `found`.
+///
+/// # Errors
+/// If the text is not a valid configuration, before or afterwards.
+pub fn changed(path: &Path, text: &str, found: &Config) -> Result<(String, Config), ConfigError> {
+    edited(path, text, found, |_, _| true)
+}
+
+/// `may_replace` gets the value that the `text` gives a setting, and its default.
+fn edited(
+    path: &Path,
+    text: &str,
+    found: &Config,
+    may_replace: fn(&toml::Value, &toml::Value) -> bool,
+) -> Result<(String, Config), ConfigError> {
     let wrong = |reason: String| ConfigError::Parse { path: path.to_owned(), reason };
     let table = |config: &Config| toml::Table::try_from(config).map_err(|it| wrong(it.to_string()));
     let [usual, given, found] =
@@ -31,13 +49,13 @@ pub fn completed(path: &Path, text: &str, found: &Config) -> Result<(String, Con
     let mut document: DocumentMut = text.parse().map_err(|it| wrong(format!("{it}")))?;
     for (name, value) in &found {
         let Some(section) = value.as_table() else {
-            if given[name] == usual[name] && *value != usual[name] {
+            if *value != given[name] && may_replace(&given[name], &usual[name]) {
                 document[name] = item(value);
             }
             continue;
         };
         for (key, value) in section {
-            if given[name][key] == usual[name][key] && *value != usual[name][key] {
+            if *value != given[name][key] && may_replace(&given[name][key], &usual[name][key]) {
                 document.entry(name).or_insert(toml_edit::table())[key] = item(value);
             }
         }

@@ -11,6 +11,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::unix::fs::MetadataExt,
     path::PathBuf,
+    time::Duration,
 };
 
 use pgcm_system::{
@@ -272,6 +273,11 @@ impl Section {
     /// Whether it sends clients only to the primary's node.
     pub(crate) fn asks_for_primary(&self) -> bool {
         self.role_page().is_some_and(|page| OF_PRIMARY.contains(&page))
+    }
+
+    /// For how long it can send clients to a node that has lost its role.
+    pub(crate) fn notices_within(&self) -> Duration {
+        self.timing.until_down()
     }
 
     /// HAProxy waits a second before it connects again to a server that has refused. If `shutdown-sessions` comes in that

@@ -45,14 +45,17 @@ impl Timing {
         TURNAROUND * self.retries
     }
 
+    /// A server whose checks begin to fail is marked as down after this long at the latest. A check can take `inter` too.
+    pub(super) fn until_down(&self) -> Duration {
+        (self.inter + self.fastinter.unwrap_or(self.inter)) * self.fall
+    }
+
     /// Options for a server that gets new clients for at most `open` after it begins to refuse them. With these, it is marked
     /// as down only when the last of them has used up its retries. A silent one has at least as much time as before.
     pub(super) fn outlasting_retries(&self, open: Duration) -> String {
         let count = |time: Duration, each: Duration| time.as_millis().div_ceil(each.as_millis());
         let of_refusal = count(open + self.patience() + FASTINTER, FASTINTER) + 1;
-        // A check of a silent server takes `inter`.
-        let silence = (self.inter + self.fastinter.unwrap_or(self.inter)) * self.fall;
-        let fall = of_refusal.max(count(silence, INTER + FASTINTER));
+        let fall = of_refusal.max(count(self.until_down(), INTER + FASTINTER));
         format!("inter {}ms fastinter {}ms fall {fall}", INTER.as_millis(), FASTINTER.as_millis())
     }
 }

@@ -23,8 +23,7 @@ use crate::{
     setup::{
         error::SetupError,
         join::spare_key,
-        plan::{Plan, Signer},
-        record::Record,
+        plan::{Application, Plan, Signer},
         units::LAST_CLIENTS,
     },
     tls::issue::{self, Validity, Wish},
@@ -50,7 +49,8 @@ pub(crate) struct Joined {
 impl Plan {
     /// Gets the certificate of this machine. Nothing is to be undone if this fails.
     pub(crate) async fn certify(&mut self) -> Result<(), SetupError> {
-        let certificate = match &self.signer {
+        let Some(Application { key, signer, .. }) = &self.application else { return Ok(()) };
+        let certificate = match signer {
             Signer::Own(authority) => {
                 let host = self.record.machine.name.clone();
                 let wish = Wish {
@@ -59,10 +59,10 @@ impl Plan {
                     may_call: true,
                     validity: Validity::one_year(),
                 };
-                issue::sign(authority, &wish, &issue::public_key(&self.key)?)?
+                issue::sign(authority, &wish, &issue::public_key(key)?)?
             }
             Signer::Other(authority, applicant) => {
-                let spare = NewFile::secret(spare_key(&self.record.pin), self.key.clone());
+                let spare = NewFile::secret(spare_key(&self.record.pin), key.clone());
                 NewFile { is_roots: true, ..spare }.write(&self.user).await?;
                 authority.sign(applicant).await?
             }
@@ -89,23 +89,26 @@ impl Plan {
         // It may be left from an earlier `pgcm leave`, and would disconnect clients in a failover.
         let _ = systemctl(&["stop", &place.unit(LAST_CLIENTS)]).await;
         record.changes.start_units().await?;
+        for unit in record.earlier_agents(place) {
+            systemctl(&["restart", &unit]).await?;
+        }
         self.until_they_work().await?;
         self.store.add_machine(&record.machine).await?;
         let hosts = self.store.hosts().await?;
         let missing = self.nodes.iter().filter(|it| it.runs && !hosts.contains(&it.name));
         let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
-        if record.machine.is_node() {
+        if record.machine.is_node() && !self.only_adds() {
             let manager = profile::of(self.config.manager).setup();
             manager.enter(&self.config, missing.is_empty()).await.map_err(SetupError::Manager)?;
         }
-        Record { is_complete: true, ..record.clone() }.write(place)?;
+        record.completed().write(place)?;
         // It has no use without its certificate.
         let _ = files::remove(&spare_key(&record.pin));
         // Nodes that join at the same time do not know which of them is the last.
         let consoles = wiring::consoles(&self.config);
         let sections = haproxy::of_cluster(load_balancer::sections(&consoles), &[]).await;
-        let for_haproxy =
-            sections.iter().any(|it| !it.is_rerouted).then(|| load_balancer::command(&consoles));
+        let is_due = !self.awaits_proxies && sections.iter().any(|it| !it.is_rerouted);
+        let for_haproxy = is_due.then(|| load_balancer::command(&consoles));
         let haproxy_error = self.haproxy.apply().await.err();
         let nodes = Vec::from_iter(self.nodes.iter().flat_map(|it| it.addresses.clone()));
         let readers = haproxy::of_cluster(haproxy::for_readers(), &nodes).await;

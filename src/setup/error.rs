@@ -21,6 +21,8 @@ use crate::{
 pub enum SetupError {
     #[error("run this as root")]
     NotRoot,
+    #[error("run this as root, on the Postgres node itself")]
+    NotRootOnNode,
     #[error(
         "another `pgcm init`, `join`, `leave`, `rebuild` or `restore` runs on this machine; wait for it"
     )]
@@ -177,6 +179,7 @@ impl SetupError {
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::NotRoot
+            | Self::NotRootOnNode
             | Self::Config(_)
             | Self::Machine(MachineError::OddPlace(_))
             | Self::WhichCluster(_)

@@ -12,8 +12,8 @@ use crate::{
     setup::{
         SetupOptions,
         error::SetupError,
-        node,
-        plan::{Plan, Signer, draft::Draft, finish::Parts},
+        later, node,
+        plan::{Application, Plan, Signer, draft::Draft, finish::Parts},
         record::Record,
         store_access,
     },
@@ -47,7 +47,7 @@ pub(crate) async fn plan(
         record.system_identifier == identifier || (record.machine.is_node() && watches())
     };
     if let Some((place, record)) = Record::all()?.into_iter().find(has_joined) {
-        return Ok(Work::Done(place, Box::new(record)));
+        return later::plan(place, record, setup_options).await;
     }
     let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);
     let (namespace, without_store) =
@@ -85,16 +85,8 @@ pub(crate) async fn plan(
     let authority = find_authority(&mut draft, &store).await?;
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
-    let parts = Parts {
-        name,
-        user,
-        pooler,
-        store,
-        key,
-        signer: Signer::Own(authority),
-        trusted,
-        pin: None,
-    };
+    let application = Some(Application { key, signer: Signer::Own(authority), trusted, pin: None });
+    let parts = Parts { name, user, pooler, store, application };
     Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
 }
 

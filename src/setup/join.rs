@@ -24,8 +24,8 @@ use crate::{
         SetupOptions,
         error::SetupError,
         init::Work,
-        node,
-        plan::{Signer, draft::Draft, finish::Parts},
+        later, node,
+        plan::{Application, Signer, draft::Draft, finish::Parts},
         record::Record,
         store_access,
     },
@@ -41,7 +41,7 @@ pub(super) fn spare_key(pin: &str) -> PathBuf {
 
 pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<Work, SetupError> {
     if let Some((place, record)) = Record::all()?.into_iter().find(|(_, it)| it.pin == token.pin) {
-        return Ok(Work::Done(place, Box::new(record)));
+        return later::plan(place, record, setup_options).await;
     }
     let key = files::read_secret(&spare_key(&token.pin)).or_else(|_| issue::new_key())?;
     let (secret, public_key) = (token.secret.clone(), issue::public_key(&key)?);
@@ -98,9 +98,8 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
         return Err(SetupError::NodesFirst(late.join(" and ")));
     }
     let (signer, pin) = (Signer::Other(Box::new(authority), applicant), Some(token.pin.clone()));
-    Ok(Work::Plan(Box::new(
-        draft.finish(Parts { name, user, pooler, store, key, signer, trusted, pin }).await?,
-    )))
+    let application = Some(Application { key, signer, trusted, pin });
+    Ok(Work::Plan(Box::new(draft.finish(Parts { name, user, pooler, store, application }).await?)))
 }
 
 fn own_name(setup_options: &SetupOptions) -> Result<String, SetupError> {

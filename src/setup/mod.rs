@@ -1,12 +1,13 @@
 //! Adds pgcm to a machine of a running cluster, and removes it again. It all runs as root.
 //!
-//! [`init`] and [`join`] only look, and make a [`plan::Plan`]. [`apply`] first writes a [`record::Record`] of all that it
+//! [`init`], [`join`] and [`later`] only look, and make a [`plan::Plan`]. [`apply`] first writes a [`record::Record`] of all that it
 //! will change. So [`undo`] can put the machine back after an error, after a kill, and for [`leave`].
 
 pub(crate) mod apply;
 pub mod error;
 pub(crate) mod init;
 pub(crate) mod join;
+pub(crate) mod later;
 pub(crate) mod leave;
 pub(crate) mod listing;
 mod node;
@@ -20,7 +21,7 @@ pub(crate) mod undo;
 mod units;
 pub(crate) mod upgrade;
 
-use std::{fs::File, path::PathBuf};
+use std::{fs::File, path::PathBuf, sync::Arc};
 
 use nix::{
     fcntl::{Flock, FlockArg},
@@ -28,8 +29,15 @@ use nix::{
 };
 
 use crate::{
+    config::Config,
     machine::{place, systemd},
+    model::Attempt,
     setup::error::SetupError,
+    store::{
+        Store,
+        lock::{Lock, LockOptions},
+    },
+    wiring,
 };
 
 /// What the operator has said on the command line.
@@ -41,6 +49,27 @@ pub(crate) struct SetupOptions {
     pub databases: Vec<String>,
     /// The password of PgBouncer's `auth_user`.
     pub auth_password: Option<String>,
+}
+
+/// For commands that change the data of this node. Gives `config` the name of the node.
+pub(crate) fn as_root_on_node(config: &mut Config) -> Result<(), SetupError> {
+    if !geteuid().is_root() || !config.postgres.host.is_empty() {
+        return Err(SetupError::NotRootOnNode);
+    }
+    config.node.name = wiring::node_name(config)?;
+    Ok(())
+}
+
+/// The failover lock, for this process on the machine `name`. Nobody holds it yet.
+fn failover_lock(
+    store: &Arc<Store>,
+    config: &Config,
+    name: &str,
+    (purpose, step): (&str, &str),
+) -> Lock {
+    let attempt = Attempt::new(&format!("{name}:{}", std::process::id()), purpose, step);
+    let (lease, poll) = (config.failover.lock_lease.get(), config.failover.watch_interval.get());
+    Lock::new(Arc::clone(store), attempt, LockOptions { lease, poll })
 }
 
 /// Checks that this machine can be changed, and keeps other commands from changing it until the result is dropped.

@@ -25,6 +25,17 @@ pub(super) enum Signer {
     Other(Box<Authority>, pb::Applicant),
 }
 
+/// What a machine needs to get its first certificate.
+pub(super) struct Application {
+    /// Its private key.
+    pub key: String,
+    pub signer: Signer,
+    /// The cluster's CAs.
+    pub trusted: String,
+    /// That of the cluster's tokens. `None`: this machine makes them.
+    pub pin: Option<String>,
+}
+
 pub(crate) struct Plan {
     pub place: Place,
     pub config: Config,
@@ -38,8 +49,16 @@ pub(crate) struct Plan {
     pub(super) loans: Vec<Loan>,
     pub(super) user: Identity,
     pub(super) store: Arc<Store>,
-    /// The private key of this machine.
-    pub(super) key: String,
-    pub(super) signer: Signer,
+    /// `None` if the machine has joined before, and only gets another PgBouncer.
+    pub(super) application: Option<Application>,
     pub(in crate::setup) haproxy: Change,
+    /// Whether HAProxy must still disconnect the clients of some demoted nodes, although they have joined.
+    pub(super) awaits_proxies: bool,
+}
+
+impl Plan {
+    /// Whether the machine has joined before.
+    pub(crate) fn only_adds(&self) -> bool {
+        self.application.is_none()
+    }
 }

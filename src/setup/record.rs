@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    config::source::sha256,
     machine::{MachineError, changes::Changes, place::Place, record},
-    model::Machine,
+    model::{Machine, invitation::Front},
     setup::pooler::edit::Adopted,
 };
 
@@ -36,6 +37,12 @@ pub struct Record {
     /// What has got another owner, with its old user and group.
     pub owners: Vec<(PathBuf, u32, u32)>,
     pub adopted: Vec<Adopted>,
+    /// What led to the primary when the machine joined. Earlier versions did not keep that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fronts: Option<Vec<Front>>,
+    /// The record from before, while a machine that has joined gets another PgBouncer. Then this one lists only what is added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<Box<Record>>,
 }
 
 impl Record {
@@ -49,6 +56,26 @@ impl Record {
         let with_record =
             |place| Self::read(&place).map(|it| it.map(|record| (place, record))).transpose();
         Place::all().into_iter().filter_map(with_record).collect()
+    }
+
+    /// The record after all its changes were made.
+    pub(super) fn completed(&self) -> Self {
+        let Some(before) = &self.before else { return Self { is_complete: true, ..self.clone() } };
+        let mut all = Self { machine: self.machine.clone(), ..(**before).clone() };
+        // Otherwise the operator has edited the configuration, and `pgcm leave` keeps a copy of it.
+        if self.config.0.as_deref().is_some_and(|it| sha256(it) == before.config.1) {
+            all.config.1.clone_from(&self.config.1);
+        }
+        all.changes.units.extend_from_slice(&self.changes.units);
+        all.changes.created.extend_from_slice(&self.changes.created);
+        all.owners.extend_from_slice(&self.owners);
+        all.adopted.extend_from_slice(&self.adopted);
+        all
+    }
+
+    /// The units of the agents that ran before these changes.
+    pub(super) fn earlier_agents(&self, place: &Place) -> Vec<String> {
+        self.before.iter().flat_map(|it| &it.machine.agents).map(|it| place.unit(it)).collect()
     }
 
     pub(super) fn write(&self, place: &Place) -> Result<(), MachineError> {

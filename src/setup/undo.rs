@@ -16,6 +16,7 @@ use crate::{
     config::{Config, load, source::sha256},
     machine::{MachineError, place::Place, systemd::systemctl},
     manager::profile,
+    model::AgentKind,
     setup::{
         error::SetupError, leave::last_clients::LastClients, record::Record, store_access,
         units::STAND_IN,
@@ -31,6 +32,11 @@ pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(),
     let Some(record) = Record::read(place)? else { return Ok(()) };
     let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
     record.changes.stop_units().await?;
+    let earlier = record.earlier_agents(place);
+    // It would write PgBouncer's files again.
+    if let Some(proxy) = earlier.iter().find(|it| **it == place.unit(AgentKind::Proxy)) {
+        systemctl(&["stop", proxy]).await?;
+    }
     // The proxy has just started it. A package of an earlier version does not have it.
     let _ = systemctl(&["stop", &place.unit(STAND_IN)]).await;
     let file = place.config();
@@ -60,6 +66,15 @@ pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(),
     record.changes.remove_files(&user).await?;
     for owner in &record.owners {
         give_back(place, &user, owner)?;
+    }
+    if let Some(before) = &record.before {
+        systemctl(&["daemon-reload"]).await?;
+        for unit in &earlier {
+            // An earlier start may have failed too often.
+            let _ = systemctl(&["reset-failed", unit]).await;
+            systemctl(&["restart", unit]).await?;
+        }
+        return Ok(before.write(place)?);
     }
     files::remove(&place.record()).map_err(MachineError::change(&place.record()))?;
     if *place != Place::default() {
@@ -116,6 +131,9 @@ async fn leave_cluster(
     user: &Identity,
 ) -> Result<(), SetupError> {
     let (store, own) = (store_access::connect(config, user).await?, &record.machine);
+    if let Some(before) = &record.before {
+        return Ok(store.add_machine(&before.machine).await?);
+    }
     store.remove_machine(&own.name).await?;
     if own.is_node() {
         let is_other =

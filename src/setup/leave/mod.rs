@@ -2,6 +2,7 @@
 
 pub(crate) mod last_clients;
 mod pooler;
+mod settle;
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,6 @@ use crate::{
     config::{Config, load, source::sha256},
     haproxy::{self, change::Change},
     machine::{MachineError, place::Place},
-    model::Attempt,
     setup::{
         error::SetupError,
         leave::last_clients::LastClients,
@@ -23,11 +23,7 @@ use crate::{
         store_access, undo,
         units::{self, HAND_OVER},
     },
-    store::{
-        Store,
-        lock::{Acquired, Lock, LockOptions},
-        upgrade::Stored,
-    },
+    store::{Store, lock::Acquired, upgrade::Stored},
     wiring,
 };
 
@@ -73,6 +69,7 @@ impl Leaver {
 
     /// Changes nothing.
     pub(crate) async fn plan(&self) -> Result<Departure, SetupError> {
+        self.until_settled().await;
         // A join that has not ended leaves what was there before it.
         let Record { is_complete: has_joined, keeps_keys, .. } = self.record;
         let keeps_keys = keeps_keys && !has_joined;
@@ -221,15 +218,8 @@ impl Leaver {
 
     /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
     pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
-        let attempt = Attempt::new(
-            &format!("{}:{}", self.record.machine.name, std::process::id()),
-            "pgcm leave",
-            "leave",
-        );
-        let failover = &self.config.failover;
-        let options =
-            LockOptions { lease: failover.lock_lease.get(), poll: failover.watch_interval.get() };
-        let lock = Lock::new(Arc::clone(&self.store), attempt, options);
+        let name = &self.record.machine.name;
+        let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm leave", "leave"));
         let is_locked = match lock.acquire(LOCK_WAIT).await {
             Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
             acquired => acquired.map(drop),

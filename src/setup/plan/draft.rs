@@ -14,13 +14,17 @@ use crate::{
     haproxy,
     machine::{changes::NewFile, place::Place},
     manager::setup::Local,
-    model::invitation::{Front, Node},
+    model::{
+        AgentKind,
+        invitation::{Front, Node},
+    },
     setup::{
         SetupOptions,
         error::SetupError,
         node,
         plan::words,
-        pooler::{self, Pooler, Search, routes::Map},
+        pooler::{self, Managed, Pooler, Search, routes::Map},
+        record::Record,
     },
     wiring,
 };
@@ -40,6 +44,8 @@ pub(in crate::setup) struct Draft {
     pub files: Vec<NewFile>,
     /// What the operator should know besides the notes about PgBouncer's files.
     pub notes: Vec<String>,
+    /// The record of this machine, if it has joined already.
+    pub before: Option<Record>,
 }
 
 impl Draft {
@@ -51,9 +57,19 @@ impl Draft {
         let text = files::optional(files::read_commented(&place.config()))?;
         let mut found = local.as_ref().map(|it| it.found.clone()).unwrap_or_default();
         place.fill(&mut found);
-        let (nodes, fronts, files, notes) = Default::default();
-        let draft =
-            Self { place, text, found, local, system_identifier, nodes, fronts, files, notes };
+        let (nodes, fronts, files, notes, before) = Default::default();
+        let draft = Self {
+            place,
+            text,
+            found,
+            local,
+            system_identifier,
+            nodes,
+            fronts,
+            files,
+            notes,
+            before,
+        };
         if draft.given()?.source.form != Form::Own {
             return Err(SetupError::OldForm(draft.place.config()));
         }
@@ -61,12 +77,14 @@ impl Draft {
     }
 
     pub(super) fn completed(&self, found: &Config) -> Result<(String, Config), SetupError> {
-        Ok(edit::completed(&self.place.config(), self.text.as_deref().unwrap_or_default(), found)?)
+        let edit = if self.before.is_some() { edit::changed } else { edit::completed };
+        Ok(edit(&self.place.config(), self.text.as_deref().unwrap_or_default(), found)?)
     }
 
     /// What the operator has written.
     pub(in crate::setup) fn given(&self) -> Result<Config, SetupError> {
-        Ok(self.completed(&Config::default())?.1)
+        let text = self.text.as_deref().unwrap_or_default();
+        Ok(edit::completed(&self.place.config(), text, &Config::default())?.1)
     }
 
     /// Whether the operator has written the key at `path`. Even its default then stays, because other machines may use it.
@@ -129,34 +147,60 @@ impl Draft {
         Ok(())
     }
 
-    /// The PgBouncers of this machine, which has the name `name`. A node needs none.
-    pub(in crate::setup) async fn find_pooler(
+    /// The cluster as this machine sees it, which has the name `name`.
+    pub(in crate::setup) fn map(&self, name: &str) -> Result<Map<'_>, SetupError> {
+        let primary = self.nodes.iter().find(|it| it.is_primary).ok_or(SetupError::NoPrimary)?;
+        let own = self.nodes.iter().find(|it| it.name == name);
+        Ok(Map { nodes: &self.nodes, primary, own, fronts: &self.fronts })
+    }
+
+    /// Adds what only this machine can see on the way to the primary.
+    pub(in crate::setup) async fn find_fronts(
         &mut self,
         name: &str,
         setup_options: &SetupOptions,
-    ) -> Result<Option<Pooler>, SetupError> {
-        let primary = self.nodes.iter().find(|it| it.is_primary).ok_or(SetupError::NoPrimary)?;
-        let own = self.nodes.iter().find(|it| it.name == name);
+    ) -> Result<(), SetupError> {
         let mut here = vec![[127, 0, 0, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()];
         here.extend(wiring::address(&self.config()?, name).await);
         for section in haproxy::sections() {
             self.fronts.extend(section.fronts(&self.nodes, &here).await);
         }
-        let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
+        let map = self.map(name)?;
+        let port = map.primary.port;
         if setup_options.databases.is_empty()
             && let Some(address) = pooler::unknown_floating(map).await?
         {
             // Machines that join later learn it from there.
             self.found.proxy.floating_address = address.to_string();
-            self.fronts.push(Front::floating(address, primary.port));
+            self.fronts.push(Front::floating(address, port));
         }
-        let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
-        let pooler = match pooler::find(map, setup_options).await? {
+        Ok(())
+    }
+
+    /// What the proxy of this machine has already.
+    pub(in crate::setup) fn managed(&self) -> Managed {
+        let has_proxy = |it: &Record| it.machine.agents.contains(&AgentKind::Proxy);
+        if self.before.as_ref().is_some_and(has_proxy) {
+            Managed::of(&self.found)
+        } else {
+            Managed::default()
+        }
+    }
+
+    /// The PgBouncers of this machine that pgcm does not manage yet. A node needs none.
+    pub(in crate::setup) async fn find_pooler(
+        &mut self,
+        name: &str,
+        setup_options: &SetupOptions,
+    ) -> Result<Option<Pooler>, SetupError> {
+        self.find_fronts(name, setup_options).await?;
+        let (map, managed) = (self.map(name)?, self.managed());
+        let (is_node, floating) = (map.own.is_some(), map.floating().next());
+        let pooler = match pooler::find(map, &managed, setup_options).await? {
             Search::Found(pooler) => *pooler,
-            Search::Others(others) if own.is_some() => {
-                self.notes.extend(
-                    map.floating().next().filter(|_| !others.is_empty()).map(words::left_alone),
-                );
+            Search::Others(_) if self.before.is_some() => return Ok(None),
+            Search::Others(others) if is_node => {
+                self.notes.extend(floating.filter(|_| !others.is_empty()).map(words::left_alone));
                 self.found.pgbouncer.admin_sockets.clear();
                 return Ok(None);
             }
@@ -165,12 +209,20 @@ impl Draft {
                 return Err(SetupError::NoDatabase(others[..others.len().min(5)].join("; ")));
             }
         };
-        self.found.pgbouncer.admin_sockets =
-            pooler.processes.iter().map(|it| it.socket.clone()).collect();
-        self.found.proxy.hold_without_primary = secs(50);
-        self.found.proxy.floating_address =
-            pooler.floating.map(|it| it.to_string()).unwrap_or_default();
-        if own.is_some() {
+        let Config { pgbouncer, proxy, .. } = &mut self.found;
+        if managed.sockets.is_empty() {
+            pgbouncer.admin_sockets.clear();
+            proxy.templates.clear();
+            if proxy.hold_without_primary.get().is_zero() {
+                proxy.hold_without_primary = secs(50);
+            }
+            proxy.floating_address.clear();
+        }
+        pgbouncer.admin_sockets.extend(pooler.processes.iter().map(|it| it.socket.clone()));
+        if let Some(address) = pooler.floating {
+            proxy.floating_address = address.to_string();
+        }
+        if is_node {
             // The other nodes probably have the same pools.
             let (pools, accepted) = (
                 vec![pooler.connections; self.nodes.len()],
@@ -180,8 +232,8 @@ impl Draft {
         }
         let former =
             pooler.files.iter().flat_map(|(it, _)| &it.changed).map(|it| lines::place(&it.old));
+        let former = former.chain(std::mem::take(&mut self.found.proxy.former_places));
         self.found.proxy.former_places = Vec::from_iter(BTreeSet::from_iter(former));
-        self.found.proxy.templates.clear();
         for (adopted, text) in &pooler.files {
             let (source, target) = (adopted.template.clone(), adopted.target.clone());
             // The plan has tested it. With the copy the proxy uses it at once, and cannot come to another verdict.

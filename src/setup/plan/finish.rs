@@ -18,11 +18,11 @@ use crate::{
         systemd,
     },
     manager::profile,
-    model::{AgentKind, CLUSTER, Machine},
+    model::{AgentKind, CLUSTER, Machine, invitation::Node},
     setup::{
         error::SetupError,
         owners,
-        plan::{Plan, Signer, draft::Draft, words::notes},
+        plan::{Application, Plan, Signer, draft::Draft, words::notes},
         pooler::Pooler,
         record::Record,
         units,
@@ -73,12 +73,15 @@ impl Draft {
                 user.gid,
                 systemd::access(&read, &write)
             );
-            let stand_in = systemd::drop_in(&self.place.unit(units::STAND_IN));
+            let stand_in = self.drop_in(&self.place.unit(units::STAND_IN));
             self.files.push(NewFile::public(stand_in, text.clone()));
             all.push((self.place.unit(AgentKind::Proxy), text));
         }
         if let Some(unit) = self.local.as_ref().and_then(units::hand_over)
-            && systemd::systemctl(&["is-enabled", &unit]).await.is_err()
+            && match self.before {
+                Some(_) => self.has(&unit),
+                None => systemd::systemctl(&["is-enabled", &unit]).await.is_err(),
+            }
         {
             let mut needed = units::on_the_way();
             needed.extend(all.iter().map(|(it, _)| it.clone()));
@@ -91,28 +94,50 @@ impl Draft {
                 ),
             ));
         }
-        self.files.extend(
-            all.iter().map(|(unit, text)| NewFile::public(systemd::drop_in(unit), text.clone())),
-        );
-        all.into_iter().map(|(unit, _)| unit).collect()
+        for (unit, text) in &all {
+            self.files.push(NewFile::public(self.drop_in(unit), text.clone()));
+        }
+        all.into_iter().map(|(unit, _)| unit).filter(|it| !self.has(it)).collect()
+    }
+
+    /// Whether an earlier command has enabled this `unit`.
+    fn has(&self, unit: &String) -> bool {
+        self.before.as_ref().is_some_and(|it| it.changes.units.contains(unit))
+    }
+
+    /// The drop-ins of an earlier command stay as they are. systemd adds their paths up.
+    fn drop_in(&self, unit: &str) -> PathBuf {
+        let usual = systemd::drop_in(unit);
+        let later = (51..).map(|number| usual.with_file_name(format!("{number}-joined.conf")));
+        later.take_while(|_| self.before.is_some()).find(|it| !it.exists()).unwrap_or(usual)
+    }
+
+    /// This machine as the store will list it, and the pin of its cluster. Adds the files of the `application`.
+    fn member(&mut self, config: &Config, parts: &Parts) -> Result<(Machine, String), SetupError> {
+        let agents = [
+            (AgentKind::Supervise, self.local.is_some()),
+            (AgentKind::Proxy, parts.pooler.is_some()),
+        ];
+        let agents = agents.into_iter().filter_map(|(kind, runs)| runs.then_some(kind)).collect();
+        let Some(Application { key, signer, trusted, pin }) = &parts.application else {
+            let before = self.before.as_ref().ok_or(SetupError::NotJoined(self.place.config()))?;
+            return Ok((Machine { agents, ..before.machine.clone() }, before.pin.clone()));
+        };
+        self.files.push(NewFile::public(config.api.ca_file.clone(), trusted.clone()));
+        self.files.push(NewFile::secret(config.api.key_file.clone(), key.clone()));
+        let key = pin::of_key(&crate::tls::issue::public_key(key)?);
+        let (pin, signs) = (pin.clone().unwrap_or(key.clone()), matches!(signer, Signer::Own(_)));
+        Ok((Machine { name: parts.name.clone(), agents, key, signs }, pin))
     }
 
     /// Completes the plan.
     pub(in crate::setup) async fn finish(mut self, parts: Parts) -> Result<Plan, SetupError> {
-        let Parts { name, user, pooler, store, key, signer, trusted, pin } = parts;
-        self.found.failover.hold_for_manager = self.local.is_some();
+        self.found.failover.hold_for_manager |= self.local.is_some() && self.before.is_none();
         let (text, config) = self.completed(&self.found)?;
-        let units = self.units(&config, &user, pooler.as_ref()).await;
-        self.files.push(NewFile::public(config.api.ca_file.clone(), trusted));
-        self.files.push(NewFile::secret(config.api.key_file.clone(), key.clone()));
-        let agents =
-            [(AgentKind::Supervise, self.local.is_some()), (AgentKind::Proxy, pooler.is_some())];
-        let machine = Machine {
-            name,
-            agents: agents.into_iter().filter_map(|(kind, runs)| runs.then_some(kind)).collect(),
-            key: pin::of_key(&crate::tls::issue::public_key(&key)?),
-            signs: matches!(signer, Signer::Own(_)),
-        };
+        let units = self.units(&config, &parts.user, parts.pooler.as_ref()).await;
+        let (machine, pin) = self.member(&config, &parts)?;
+        let Parts { user, pooler, store, application, .. } = parts;
+        let certificate = application.as_ref().map(|_| &config.api.certificate_file);
         let targets =
             Vec::from_iter(pooler.iter().flat_map(|it| &it.files).map(|(it, _)| &*it.target));
         let loans = owners::loans(&targets, &user).await?;
@@ -120,18 +145,17 @@ impl Draft {
             is_complete: false,
             is_without_etcd: false,
             stays_at_primary: false,
-            pin: pin.unwrap_or(machine.key.clone()),
+            pin,
             machine,
             system_identifier: self.system_identifier.clone(),
             user: user.name.clone(),
             keeps_keys: store.get(CLUSTER).await?.is_some(),
-            changes: Changes::plan(
-                units,
-                self.files.iter().map(|it| &it.path).chain([&config.api.certificate_file]),
-            )?,
+            changes: Changes::plan(units, self.files.iter().map(|it| &it.path).chain(certificate))?,
             config: (self.text.clone(), sha256(&text)),
             owners: loans.iter().map(|it| it.owner.clone()).collect(),
             adopted: pooler.iter().flat_map(|it| &it.files).map(|(it, _)| it.clone()).collect(),
+            fronts: Some(self.fronts.clone()),
+            before: self.before.clone().map(Box::new),
         };
         let (seen, notes) = (
             self.seen(&config, pooler.as_ref()),
@@ -142,6 +166,12 @@ impl Draft {
         // Until then, HAProxy must disconnect the clients of a demoted node that has no pgcm.
         let is_last =
             self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
+        let agents = store.agents().await?;
+        let lacks_proxy = |it: &Node| {
+            it.name != record.machine.name && !agents.contains(&format!("{}/proxy", it.name))
+        };
+        let awaits_proxies = self.before.is_some() && self.nodes.iter().any(lacks_proxy);
+        let is_last = is_last && !awaits_proxies;
         let ports = load_balancer::ports(&wiring::consoles(&config));
         let sections = if is_last { haproxy::for_writers(&ports) } else { Vec::new() };
         let haproxy = Change::rerouting(haproxy::of_cluster(sections, &[]).await);
@@ -161,9 +191,9 @@ impl Draft {
             loans,
             user,
             store,
-            key,
-            signer,
+            application,
             haproxy,
+            awaits_proxies,
         })
     }
 }
@@ -174,10 +204,6 @@ pub(in crate::setup) struct Parts {
     pub user: Identity,
     pub pooler: Option<Pooler>,
     pub store: Arc<Store>,
-    pub key: String,
-    pub signer: Signer,
-    /// The cluster's CAs.
-    pub trusted: String,
-    /// That of the cluster's tokens. `None`: this machine makes them.
-    pub pin: Option<String>,
+    /// `None` if the draft has the record of an earlier command.
+    pub application: Option<Application>,
 }

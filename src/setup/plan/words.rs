@@ -39,12 +39,13 @@ impl Draft {
     }
 
     pub(super) fn steps(&self, config: &Config, record: &Record) -> Vec<String> {
-        let mut steps = vec![format!(
-            "write {}, and a certificate for {}",
-            self.place.config().display(),
-            record.machine.name
-        )];
-        if record.machine.signs {
+        let (file, is_first) = (self.place.config(), self.before.is_none());
+        let mut steps = vec![if is_first {
+            format!("write {}, and a certificate for {}", file.display(), record.machine.name)
+        } else {
+            format!("add that PgBouncer to {}", file.display())
+        }];
+        if record.machine.signs && is_first {
             steps.push(format!(
                 "keep the key of the cluster's CA in {}",
                 config.api.ca_directory.display()
@@ -63,7 +64,7 @@ impl Draft {
             steps.push(step);
         }
         let hold = config.proxy.hold_without_primary;
-        steps.extend((!record.adopted.is_empty()).then(|| {
+        steps.extend((!record.adopted.is_empty() && !hold.get().is_zero()).then(|| {
             format!("after a crash of the primary, let its clients wait up to {hold} instead of getting errors, readers too")
         }));
         steps.extend(
@@ -72,8 +73,14 @@ impl Draft {
                 .iter()
                 .map(|(path, ..)| format!("give {} to {}", path.display(), record.user)),
         );
-        steps.push(format!("enable and start {}", record.changes.units.join(", ")));
-        let changes = self.local.iter().flat_map(|_| profile::of(config.manager).setup().changes());
+        for (verb, units) in [
+            ("enable and start", &record.changes.units),
+            ("restart", &record.earlier_agents(&self.place)),
+        ] {
+            steps.extend((!units.is_empty()).then(|| format!("{verb} {}", units.join(", "))));
+        }
+        let local = self.local.iter().filter(|_| is_first);
+        let changes = local.flat_map(|_| profile::of(config.manager).setup().changes());
         steps.extend(changes.map(|it| (*it).to_owned()));
         steps
     }

@@ -133,37 +133,85 @@ pub(super) async fn unknown_floating(map: Map<'_>) -> Result<Option<IpAddr>, Set
     Ok(None)
 }
 
-/// Looks at each database of each PgBouncer. Changes nothing.
-pub(super) async fn find(map: Map<'_>, setup_options: &SetupOptions) -> Result<Search, SetupError> {
-    let (mut ours, mut others, mut known) = (Vec::new(), Vec::new(), HashMap::new());
-    let (mut edits, mut unseen): (BTreeMap<PathBuf, Edits>, _) =
-        (BTreeMap::new(), setup_options.databases.clone());
-    let mut floating = None;
-    for mut process in processes().await? {
-        let (files, mut ways) = (process.files.clone(), Vec::new());
+/// What the proxy of this machine has already.
+#[derive(Debug, Default)]
+pub(super) struct Managed {
+    pub sockets: Vec<PathBuf>,
+    /// The files that it writes.
+    files: Vec<PathBuf>,
+}
+
+impl Managed {
+    pub(super) fn of(config: &Config) -> Self {
+        let files = config.proxy.templates.iter().map(|it| it.target.clone()).collect();
+        Self { sockets: config.pgbouncer.admin_sockets.clone(), files }
+    }
+
+    /// The other PgBouncers of this machine.
+    pub(super) async fn others(&self) -> Result<Vec<Process>, SetupError> {
+        // `/var/run` is a link.
+        let real = |it: &PathBuf| it.canonicalize().unwrap_or(it.clone());
+        let mut all = processes().await?;
+        all.retain(|process| self.sockets.iter().all(|it| real(it) != real(&process.socket)));
+        Ok(all)
+    }
+}
+
+/// Where the databases of the PgBouncers lead that pgcm does not manage.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// Those with a database at the primary, and whether one has used the Postgres of its node.
+    pub ours: Vec<(Process, bool)>,
+    /// All other databases, for people.
+    others: Vec<String>,
+    edits: BTreeMap<PathBuf, Edits>,
+    floating: Option<IpAddr>,
+}
+
+/// Looks at each database. Those that are `named` lead to the primary in any case.
+pub(super) async fn survey(
+    map: Map<'_>,
+    managed: &Managed,
+    named: &[String],
+) -> Result<Survey, SetupError> {
+    let (mut found, mut known, mut unseen) = (Survey::default(), HashMap::new(), named.to_vec());
+    for mut process in managed.others().await? {
+        let (files, mut is_ours, mut was_local) = (process.files.clone(), false, false);
         for entry in files.entries().iter().filter(|it| it.is_database()) {
             let server = server(entry, &mut known).await;
-            let is_named = setup_options.databases.iter().any(|it| it == entry.key);
+            let is_named = named.iter().any(|it| it == entry.key);
             unseen.retain(|it| it != entry.key);
-            if let Some(way) =
+            if managed.files.iter().any(|it| it == entry.file) {
+                // Another process shares this file.
+                is_ours = true;
+            } else if let Some(way) =
                 map.way(&server).or_else(|| is_named.then(|| (map.named_way(&server), map.port())))
             {
-                ways.push(way.0.clone());
-                floating = floating.or(map.floating().find(|it| server.is_at(*it)));
-                edits.entry(entry.file.to_owned()).or_default().databases.insert(entry.line, way);
+                (is_ours, was_local) = (true, was_local || way.0 == OriginalRoute::Local);
+                found.floating = found.floating.or(map.floating().find(|it| server.is_at(*it)));
+                let edits = found.edits.entry(entry.file.to_owned()).or_default();
+                edits.databases.insert(entry.line, way);
             } else {
                 process.fixed.push(entry.key.to_owned());
                 let host = entry.option("host").unwrap_or("a Unix socket".into());
-                others.push(format!("{} is at {host}, port {}", entry.key, server.port));
+                found.others.push(format!("{} is at {host}, port {}", entry.key, server.port));
             }
         }
-        if !ways.is_empty() {
-            ours.push((process, ways.contains(&OriginalRoute::Local)));
-        }
+        found.ours.extend(is_ours.then_some((process, was_local)));
     }
-    if let Some(name) = unseen.pop() {
-        return Err(SetupError::UnknownDatabase(name));
-    }
+    // A repeated command names the databases that follow already.
+    let unknown = unseen.pop().filter(|_| managed.sockets.is_empty());
+    unknown.map_or(Ok(found), |name| Err(SetupError::UnknownDatabase(name)))
+}
+
+/// Makes and tests the templates of the PgBouncers that lead to the primary. Changes nothing.
+pub(super) async fn find(
+    map: Map<'_>,
+    managed: &Managed,
+    setup_options: &SetupOptions,
+) -> Result<Search, SetupError> {
+    let Survey { ours, others, mut edits, floating } =
+        survey(map, managed, &setup_options.databases).await?;
     let Some((first, _)) = ours.first() else { return Ok(Search::Others(others)) };
     let user = if map.own.is_some() { Identity::of(USER)? } else { first.user.clone() };
     let mut pooler = Pooler {

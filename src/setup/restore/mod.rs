@@ -4,8 +4,10 @@ mod check;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use nix::unistd::geteuid;
-use pgcm_postgres::{control_file::ControlFile, recovery::Server};
+use pgcm_postgres::{
+    control_file::ControlFile,
+    recovery::{Server, Target},
+};
 use pgcm_system::{
     clock,
     error::chain,
@@ -26,12 +28,12 @@ use crate::{
         restore::{Progress, Restore},
     },
     model::{
-        Attempt, CLUSTER, ClusterView, RESTORE, format,
+        CLUSTER, ClusterView, RESTORE, format,
         restore::{Begun, KEY},
     },
     store::{
         Store,
-        lock::{Acquired, Lock, LockOptions},
+        lock::{Acquired, Lock},
     },
     wiring,
 };
@@ -46,8 +48,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
-    #[error("run this as root, on a Postgres node")]
-    NotRoot,
     #[error("a major upgrade has begun; first end it with `pgcm upgrade abort` or `finish`")]
     Upgrade,
     #[error("{0} holds the failover lock; run this command again when it has ended")]
@@ -74,15 +74,13 @@ pub(crate) struct Plan {
     timeline: Option<u32>,
     /// Also those that the manager has forgotten, because they are down.
     nodes: Vec<String>,
+    target: Target,
 }
 
 impl Plan {
     /// Changes nothing.
     pub(crate) async fn new(mut config: Config, step: Step) -> Result<Self, ManagerError> {
-        if !geteuid().is_root() || !config.postgres.host.is_empty() {
-            return Err(RestoreError::NotRoot.into());
-        }
-        config.node.name = wiring::node_name(&config)?;
+        super::as_root_on_node(&mut config)?;
         let (manager, store) = (profile::of(config.manager).restore(), wiring::store(&config)?);
         let (upgrade, view, machines, begun) =
             tokio::try_join!(store.upgrade(), store.view(), store.machines(), store.get(KEY))?;
@@ -95,6 +93,10 @@ impl Plan {
             .during(async { examine(&server, begun.map(|it| it.value), view.as_ref()) })
             .await?;
         check(&step, &config.node.name, &progress, &data)?;
+        let target = match step {
+            Step::Start { .. } => server.user.during(server.target()).await?,
+            _ => Target::Unknown,
+        };
         let mut nodes =
             BTreeSet::from_iter(progress.nodes.iter().chain(&progress.waiting).cloned());
         nodes.extend(view.iter().flat_map(|it| it.nodes().cloned()));
@@ -110,6 +112,7 @@ impl Plan {
             progress,
             timeline,
             nodes: Vec::from_iter(nodes),
+            target,
         })
     }
 
@@ -123,6 +126,11 @@ impl Plan {
         let (words, data) = (self.manager.words(), self.server.data.display());
         let node = &self.config.node.name;
         let unit = self.unit.iter().map(|it| format!("stop {it} on this node during the recovery"));
+        let end = match &self.target {
+            Target::At(target) => format!("up to {}", one_line(target)),
+            Target::End => "to the END of its WAL, because it has no recovery target".to_owned(),
+            Target::Unknown => "up to its recovery target if it has one".to_owned(),
+        };
         match &self.step {
             Step::Stop => vec![
                 words.stop.to_owned(),
@@ -133,7 +141,7 @@ impl Plan {
                 "Clients get ERRORS until then.".to_owned(),
             ],
             Step::Start { .. } => Vec::from_iter(unit.chain([
-                format!("recover {data} on {node} without clients, up to its recovery target if it has one"),
+                format!("recover {data} on {node} without clients, {end}"),
                 words.start.to_owned(),
                 "send all clients there".to_owned(),
                 "Commits that this data lacks are LOST.".to_owned(),
@@ -148,14 +156,10 @@ impl Plan {
 
     /// Takes the failover lock.
     pub(crate) async fn lock(&self) -> Result<Lock, ManagerError> {
-        let holder = format!("{}:{}", self.config.node.name, std::process::id());
-        let failover = &self.config.failover;
-        let options =
-            LockOptions { lease: failover.lock_lease.get(), poll: failover.watch_interval.get() };
-        let lock =
-            Lock::new(Arc::clone(&self.store), Attempt::new(&holder, RESTORE, "running"), options);
+        let Self { store, config, .. } = self;
+        let lock = super::failover_lock(store, config, &config.node.name, (RESTORE, "running"));
         // The lock of a step that was killed expires meanwhile.
-        match lock.acquire(2 * options.lease).await? {
+        match lock.acquire(2 * config.failover.lock_lease.get()).await? {
             Acquired::HeldElsewhere(other) => Err(RestoreError::Locked(other.holder).into()),
             Acquired::Held { .. } => Ok(lock),
         }

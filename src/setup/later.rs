@@ -1,0 +1,108 @@
+//! The plan for a PgBouncer that a machine has got after it has joined.
+
+use std::{path::Path, sync::Arc};
+
+use pgcm_system::user::Identity;
+
+use crate::{
+    config::Postgres,
+    machine::place::Place,
+    manager::profile,
+    model::{Check, ClusterView, Finding, invitation::Node},
+    setup::{
+        SetupOptions,
+        error::SetupError,
+        init::Work,
+        node,
+        plan::{draft::Draft, finish::Parts},
+        pooler,
+        record::Record,
+        store_access,
+    },
+    store::Store,
+};
+
+/// What `init` or `join` has to do on a machine with this `record`.
+pub(super) async fn plan(
+    place: Place,
+    record: Record,
+    setup_options: &SetupOptions,
+) -> Result<Work, SetupError> {
+    let is_asked_for = !setup_options.databases.is_empty();
+    // A repeated command succeeds also while the cluster is down. It says so if the store does not answer.
+    let found = draft(&place, &record, is_asked_for).await.ok().flatten();
+    let Some((mut draft, store)) = found else { return Ok(Work::Done(place, Box::new(record))) };
+    let (name, user) = (record.machine.name.clone(), Identity::of(&record.user)?);
+    let Some(pooler) = draft.find_pooler(&name, setup_options).await? else {
+        return Ok(Work::Done(place, Box::new(record)));
+    };
+    if pooler.user != user {
+        return Err(SetupError::OtherUser { found: pooler.user.name, needed: user.name });
+    }
+    let parts = Parts { name, user, pooler: Some(pooler), store, application: None };
+    Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
+}
+
+/// Warns of each such PgBouncer, if the machine has joined with the configuration `file`. Only root can know that.
+pub(crate) async fn unmanaged(file: &Path) -> Option<Vec<Finding>> {
+    let place = Place::of(Some(file)).ok()?;
+    let record = Record::read(&place).ok()?.filter(|it| it.is_complete)?;
+    let (mut draft, _) = draft(&place, &record, false).await.ok()??;
+    let name = &record.machine.name;
+    draft.find_fronts(name, &SetupOptions::default()).await.ok()?;
+    let found = pooler::survey(draft.map(name).ok()?, &draft.managed(), &[]).await.ok()?;
+    let command = if record.machine.signs && record.machine.is_node() { "init" } else { "join" };
+    let warn = |(process, _): &(pooler::Process, bool)| {
+        let file = process.files.first().display();
+        Check::AgentExpected.warn(
+            format!(
+                "pgcm does not manage the PgBouncer with {file} on {name}, so its clients get errors when the primary moves"
+            ),
+            format!("run `pgcm {command}` there again"),
+        )
+    };
+    Some(found.ours.iter().map(warn).collect())
+}
+
+/// `None` if pgcm manages every PgBouncer here.
+///
+/// Without the fronts in its `record`, pgcm cannot tell whether it has left a node's PgBouncer alone for a reason. Then
+/// it acts only if that `is_asked_for`.
+async fn draft(
+    place: &Place,
+    record: &Record,
+    is_asked_for: bool,
+) -> Result<Option<(Draft, Arc<Store>)>, SetupError> {
+    let mut draft = Draft::new(place.clone(), None, record.system_identifier.clone())?;
+    let config = draft.given()?;
+    (draft.found, draft.before) = (config.clone(), Some(record.clone()));
+    let is_in_doubt = record.fronts.is_none() && record.machine.is_node() && !is_asked_for;
+    if is_in_doubt || draft.managed().others().await?.is_empty() {
+        return Ok(None);
+    }
+    let store = store_access::connect(&config, &Identity::of(&record.user)?).await?;
+    let view = store.upgrade().await?.active.ok_or(SetupError::NoPrimary)?;
+    (draft.nodes, draft.fronts) = (nodes_of(&view), record.fronts.clone().unwrap_or_default());
+    if record.machine.is_node() {
+        let manager = profile::of(config.manager).setup();
+        let lost = SetupError::NoManager("first start Postgres with its cluster manager");
+        draft.local = Some(node::watched(&config).await.ok_or(lost)?);
+        draft.nodes = manager.nodes(&config).await.map_err(SetupError::Manager)?;
+        draft.fronts.extend(manager.fronts(&config, &draft.nodes).await);
+    }
+    draft.map(&record.machine.name)?;
+    Ok(Some((draft, store)))
+}
+
+/// An application machine cannot ask the cluster manager.
+fn nodes_of(view: &ClusterView) -> Vec<Node> {
+    let node = |(name, address): (&str, _)| Node {
+        name: name.to_owned(),
+        addresses: vec![address],
+        port: view.ports.get(name).copied().unwrap_or(Postgres::default().port),
+        role_port: None,
+        runs: true,
+        is_primary: name == view.primary.name,
+    };
+    view.others().chain([(&*view.primary.name, view.primary.address)]).map(node).collect()
+}
