@@ -212,7 +212,6 @@ impl Draft {
         let Config { pgbouncer, proxy, .. } = &mut self.found;
         if managed.sockets.is_empty() {
             pgbouncer.admin_sockets.clear();
-            proxy.templates.clear();
             if proxy.hold_without_primary.get().is_zero() {
                 proxy.hold_without_primary = secs(50);
             }
@@ -234,6 +233,7 @@ impl Draft {
             pooler.files.iter().flat_map(|(it, _)| &it.changed).map(|it| lines::place(&it.old));
         let former = former.chain(std::mem::take(&mut self.found.proxy.former_places));
         self.found.proxy.former_places = Vec::from_iter(BTreeSet::from_iter(former));
+        self.found.proxy.templates.retain(|_| !managed.sockets.is_empty());
         for (adopted, text) in &pooler.files {
             let (source, target) = (adopted.template.clone(), adopted.target.clone());
             // The plan has tested it. With the copy the proxy uses it at once, and cannot come to another verdict.
