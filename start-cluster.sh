@@ -123,7 +123,7 @@ up() {
   kind=${wanted_kind:-${existing_kind:-playground}}
   [ "$kind" != patroni ] || check_patroni_mode
   [[ ${#pg_nodes[@]} = 3 || $kind = playground ]] || fail "PGCM_NODES is only for Pacemaker without --plain"
-  start_build playground
+  start_build playground --no-default-features
   store=${wanted_store:-$(existing_store)}
   [ "$kind" = patroni ] || store=etcd
   if [ "$existing $(existing_store)" = "$debian $kind $store" ]; then

@@ -26,7 +26,6 @@ use crate::{
             Etcd, EtcdOptions,
             tls::{Tls, TlsError},
         },
-        kubernetes::Kubernetes,
     },
     tls::{CertificateFiles, Certificates},
 };
@@ -43,6 +42,8 @@ pub enum PartsError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Client(#[from] HttpClientError),
+    #[error("this pgcm was built without the feature `kubernetes`; install a release, or choose another store")]
+    NoKubernetes,
 }
 
 /// Reads the configuration, and lets the cluster manager judge its own settings.
@@ -106,7 +107,12 @@ pub fn store(config: &Config) -> Result<Arc<Store>, PartsError> {
     let document = match config.store {
         StoreKind::Etcd => return etcd(config),
         StoreKind::Consul => Document::new(Consul::new(&config.consul)?),
-        StoreKind::Kubernetes => Document::new(Kubernetes::new(&config.kubernetes)),
+        #[cfg(feature = "kubernetes")]
+        StoreKind::Kubernetes => {
+            Document::new(crate::store::kubernetes::Kubernetes::new(&config.kubernetes))
+        }
+        #[cfg(not(feature = "kubernetes"))]
+        StoreKind::Kubernetes => return Err(PartsError::NoKubernetes),
     };
     Ok(Arc::new(Store::new(Arc::new(document), "")))
 }

@@ -85,7 +85,7 @@ need_nextest() {
     || fail "cargo-nextest does not build; install it as https://nexte.st describes"
 }
 
-# start_build PROFILE: sets $binary to the pgcm to install, which is PGCM_BINARY or a new build. The resource agent,
+# start_build PROFILE [OPTION…]: sets $binary to the pgcm to install, which is PGCM_BINARY or a new build. The resource agent,
 # pgcm-pgsql, is in the same directory. The build runs in the background until finish_build, because an image, whose
 # build mostly waits for the network and the disk, can be made meanwhile.
 start_build() {
@@ -107,7 +107,7 @@ start_build() {
     # crates again.
     unset "${!CARGO_PKG_@}" CARGO_MANIFEST_DIR CARGO_MANIFEST_PATH OUT_DIR
     CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 \
-      with_progress "$work_dir/cargo.log" cargo build --profile "$1" --locked --bin pgcm --bin pgcm-pgsql
+      with_progress "$work_dir/cargo.log" cargo build --profile "$@" --locked --bin pgcm --bin pgcm-pgsql
   ) < /dev/null &
   builder=$!
   set +m

@@ -11,6 +11,7 @@ pub mod document;
 mod entry;
 pub mod etcd;
 pub mod history;
+#[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod lease;
 pub mod lock;
