@@ -7,7 +7,7 @@ use crate::{
     unnoticed::{Stopped, costs_no_error, run},
 };
 
-fn manager() -> &'static str {
+pub(crate) fn manager() -> &'static str {
     if has_patroni() { "patroni" } else { "pacemaker" }
 }
 

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::{
     docker::cluster::{Cluster, NODES, added_by_patroni, has_patroni},
+    hand_over::manager,
     obstacles::sql,
     unnoticed::{run, unnoticed},
 };
@@ -147,6 +148,24 @@ async fn the_primary_moves_back_at_the_end() {
     let wait = unnoticed(&cluster, "restart and move back", work).await;
     goal("longest wait with --move-back", wait, Duration::from_secs(1) + added_by_patroni());
     assert_eq!(cluster.primary().await, primary);
+}
+
+/// Such a standby streams for some seconds before its cluster manager would make it synchronous.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_has_just_returned_is_no_reason_to_refuse() {
+    let cluster = Cluster::whole().await;
+    let primary = cluster.primary().await;
+    let standby = NODES.into_iter().rfind(|it| *it != primary).unwrap();
+    let is_whole = ["pgcm", "status", "--check", "cluster"];
+    run(&cluster, standby, &format!("systemctl stop {}", manager())).await;
+    eventually("the standby is missed", async || {
+        equal(cluster.exec("app01", &is_whole).await.status == 0, false)
+    })
+    .await;
+    run(&cluster, standby, &format!("systemctl start {}", manager())).await;
+    run(&cluster, "app01", "pgcm status --check cluster --wait 2m").await;
+    let (status, report) = restart(&cluster, &["--anew", "--dry-run"]).await;
+    assert_eq!((status, report["steps"].as_array().map(Vec::len)), (0, Some(3)), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
