@@ -42,7 +42,9 @@ pub enum PartsError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Client(#[from] HttpClientError),
-    #[error("this pgcm was built without the feature `kubernetes`; install a release, or choose another store")]
+    #[error(
+        "this pgcm was built without the feature `kubernetes`; install a release, or choose another store"
+    )]
     NoKubernetes,
 }
 

@@ -82,6 +82,11 @@ impl Stored {
         self.rollout.as_ref().filter(|it| !it.has_ended())
     }
 
+    /// Whether an upgrade has begun, and has not ended. The keys of one that has ended stay.
+    pub fn is_open(&self) -> bool {
+        self.open_rollout().is_some() || self.upgrade.as_ref().is_some_and(|it| !it.has_ended())
+    }
+
     /// Whether an upgrade has left the cluster on other machines or ports. One with `prepare` does.
     pub fn has_moved(&self) -> bool {
         let has_switched = || self.upgrade.as_ref().is_some_and(|it| it.active == Side::New);

@@ -120,7 +120,7 @@ impl Leaver {
              that does not leave now, run: pgcm load-balancer --undo"
                 .to_owned()
         }));
-        if stored.open_rollout().is_some() || stored.upgrade.is_some_and(|it| !it.has_ended()) {
+        if stored.is_open() {
             notes.push(
                 "a major upgrade has not ended, and needs pgcm on the nodes and at each PgBouncer; unless this \
                  machine goes away, run `pgcm upgrade finish` or `abort` first"

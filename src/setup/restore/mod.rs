@@ -84,7 +84,7 @@ impl Plan {
         let (manager, store) = (profile::of(config.manager).restore(), wiring::store(&config)?);
         let (upgrade, view, machines, begun) =
             tokio::try_join!(store.upgrade(), store.view(), store.machines(), store.get(KEY))?;
-        if upgrade.upgrade.is_some() {
+        if upgrade.is_open() {
             return Err(RestoreError::Upgrade.into());
         }
         let (server, progress) = (manager.server(&config).await?, manager.progress(&config).await?);
