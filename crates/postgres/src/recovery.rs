@@ -203,18 +203,10 @@ impl Server {
         if files::read(&signal).is_ok_and(|it| it == WITHOUT_ARCHIVE) {
             remove(&signal)?;
         }
-        let mut empty =
-            self.histories().filter(|(_, it)| it.metadata().is_ok_and(|it| it.len() == 0));
-        empty.try_for_each(|(_, path)| remove(&path))
-    }
-
-    /// The history files in `pg_wal`, each with its timeline.
-    fn histories(&self) -> impl Iterator<Item = (u32, PathBuf)> {
         let all = fs::read_dir(self.data.join("pg_wal")).into_iter().flatten().flatten();
-        all.filter_map(|it| {
-            let number = it.file_name().to_str()?.strip_suffix(".history")?.to_owned();
-            Some((u32::from_str_radix(&number, 16).ok()?, it.path()))
-        })
+        let histories = all.filter(|it| it.file_name().to_string_lossy().ends_with(".history"));
+        let mut empty = histories.filter(|it| it.metadata().is_ok_and(|it| it.len() == 0));
+        empty.try_for_each(|it| remove(&it.path()))
     }
 
     /// The resource agent's settings in a backup would hide the archive, and clear a recovery target.
@@ -266,14 +258,12 @@ impl Server {
         }
         // Postgres takes the first timeline without a history file. With one that the cluster has had, it would overwrite
         // files in the archive.
-        let own = self.histories().map(|(timeline, _)| timeline).max().unwrap_or(1);
-        let own = own.max(ControlFile::read(&self.data).map_or(1, |it| it.checkpoint_timeline));
+        let own = ControlFile::read(&self.data).map_or(1, |it| it.checkpoint_timeline);
         for timeline in own + 1..=newest.min(own + MOST_TIMELINES) {
-            files::replace(
-                &self.data.join(format!("pg_wal/{timeline:08X}.history")),
-                "",
-                Owner::Writer,
-            )?;
+            let history = self.data.join(format!("pg_wal/{timeline:08X}.history"));
+            if !history.exists() {
+                files::replace(&history, "", Owner::Writer)?;
+            }
         }
         let fixed =
             ["restore_command=false", "recovery_target_timeline=current"].map(str::to_owned);

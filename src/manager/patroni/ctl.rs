@@ -76,15 +76,11 @@ impl<'a> Patronictl<'a> {
         Ok(serde_json::from_str(&self.run(&["list", "-f", "json", scope], String::new()).await?)?)
     }
 
-    /// Whether Patroni's store has this system `identifier` for the cluster `scope`. Only the title of a table shows it,
-    /// which is cut at the width of the table.
-    pub(super) async fn has_identifier(
-        &self,
-        scope: &str,
-        identifier: u64,
-    ) -> Result<bool, ManagerError> {
-        let table = self.run(&["list", "--extended", scope], String::new()).await?;
-        Ok(table.contains(&format!("({identifier})")))
+    /// The system identifier that Patroni's store has for the cluster `scope`. Only the title of a table shows it, from
+    /// Patroni 3.1.1 on, and only if the table is wide enough.
+    pub(super) async fn identifier(&self, scope: &str) -> Option<u64> {
+        let table = self.run(&["list", "--extended", scope], String::new()).await.ok()?;
+        table.split_once(&format!("{scope} ("))?.1.split_once(')')?.0.parse().ok()
     }
 
     /// Deletes all that Patroni's store has about the cluster `scope`.

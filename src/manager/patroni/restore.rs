@@ -38,6 +38,8 @@ const KEY: &str = "pgcm-restore";
 /// Limit for a change that Patroni makes in one of its next loops.
 const CHANGE: Duration = Duration::from_secs(120);
 const START: Duration = Duration::from_secs(600);
+/// A primary with the right system identifier has the leader lock after this long.
+const LOCK_DUE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 enum RestoreError {
@@ -134,10 +136,17 @@ async fn remove_other_cluster(
     let scope = own.patroni["scope"].as_str().ok_or(RestoreError::Incomplete)?;
     let data = ControlFile::read(&server.data).ok_or(RestoreError::NoControlFile)?;
     let patronictl = Patronictl::like(&server.user, &process(config)?)?;
-    if !patronictl.has_identifier(scope, data.system_identifier).await? {
-        patronictl.remove(scope).await?;
-    }
-    Ok(())
+    let is_other = match patronictl.identifier(scope).await {
+        Some(stored) => stored != data.system_identifier,
+        None => {
+            let is_led = || async {
+                let _ = api.wake().await;
+                Ok(!leaders(&api.cluster().await?).is_empty())
+            };
+            wait::until(LOCK_DUE, is_led).await.is_err()
+        }
+    };
+    if is_other { patronictl.remove(scope).await } else { Ok(()) }
 }
 
 #[tonic::async_trait]

@@ -128,7 +128,11 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
             .filter(|it| it.side(it.active).is_guarded || it.stage.is_some()),
         restart: UnfinishedRestart::of(snapshot),
-        restore: snapshot.get(restore::KEY).and_then(|it| it.parsed()),
+        restore: snapshot.parsed(restore::KEY).filter(|it: &restore::Begun| {
+            !snapshot
+                .parsed(CLUSTER)
+                .is_some_and(|view: ClusterView| it.is_overtaken(&view.observed_at))
+        }),
         problems: Vec::new(),
     };
     let mut found =

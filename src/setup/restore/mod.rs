@@ -41,6 +41,8 @@ use crate::{
 /// The first `stop` writes the same text to [`KEY`] and to this file in the data directory. `start` deletes the key. So
 /// while both agree, that data is still the newest of the cluster.
 const MARK: &str = "pgcm-before-restore";
+/// The text of [`MARK`] from the end of the recovery until the start. Nothing else then shows that the data is a backup.
+const RECOVERED: &str = "recovered\n";
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Limit for the manager to answer after its start, and for supervise to publish the primary.
 const ANSWERS: Duration = Duration::from_secs(120);
@@ -149,7 +151,9 @@ impl Plan {
             Step::Abort => vec![words.abort.to_owned()],
             Step::Forget(node) => vec![
                 format!("stop waiting for {node}"),
-                format!("If {node} returns with its old data, the cluster manager may promote it."),
+                format!(
+                    "If {node} runs or returns with its old data, the cluster manager may promote it."
+                ),
             ],
         }
     }
@@ -223,13 +227,21 @@ impl Plan {
         }
         let show = |line: &str| streams::aside(format_args!("  {}", one_line(line)));
         let recover = server.recover(timeline.unwrap_or_default(), limit, show);
+        let recover = async {
+            recover.await?;
+            Ok::<_, ManagerError>(files::replace(
+                &server.data.join(MARK),
+                RECOVERED,
+                Owner::Writer,
+            )?)
+        };
         let recovered = stop.run_until_cancelled(server.user.during(recover)).await;
         if let Some(unit) = unit {
             systemctl(&["start", "--", unit]).await?;
             let poller = Poller::new(ANSWERS, POLL_INTERVAL);
             while self.manager.progress(&self.config).await.is_err() && poller.again().await {}
         }
-        Ok(recovered.ok_or(RestoreError::Signal)???)
+        recovered.ok_or(RestoreError::Signal)??
     }
 
     async fn start(&self) -> Result<String, ManagerError> {
@@ -240,6 +252,7 @@ impl Plan {
         // supervise would publish neither an older timeline nor another system identifier.
         store.remove(CLUSTER).await?;
         self.manager.start(config, server).await?;
+        self.remove_mark().await?;
         let (node, poller) = (&config.node.name, Poller::new(ANSWERS, POLL_INTERVAL));
         while !store.view().await.is_ok_and(|it| it.is_some_and(|it| it.primary.name == *node)) {
             if !poller.again().await {
@@ -274,13 +287,15 @@ fn examine(server: &Server, begun: Option<String>, view: Option<&ClusterView>) -
         ["backup_label", "recovery.signal"].iter().any(|it| server.data.join(it).exists());
     let own = ControlFile::read(&server.data).map(|it| it.system_identifier.to_string());
     let is_new = view.zip(own).is_some_and(|(view, own)| view.system_identifier != own);
+    let mark = files::read(&server.data.join(MARK)).ok();
     Data {
-        is_restored: is_backup || is_new || server.is_recovering(),
+        is_restored: is_backup
+            || is_new
+            || mark.as_deref() == Some(RECOVERED)
+            || server.is_recovering(),
         path: server.data.clone(),
         has_cluster: server.version().is_some(),
         serves: server.runs() && !server.is_recovering(),
-        is_original: !is_backup
-            && begun.is_some()
-            && files::read(&server.data.join(MARK)).ok() == begun,
+        is_original: !is_backup && begun.is_some() && mark == begun,
     }
 }
