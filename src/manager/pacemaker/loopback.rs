@@ -24,6 +24,10 @@ impl PacemakerManager {
 
 /// The first address in the status of Corosync's `links`, if they all are on loopback.
 fn only_loopback(links: &str) -> Option<IpAddr> {
+    // Unlike knet, those older transports show the address of another node.
+    if links.contains("transport udp") {
+        return None;
+    }
     let values = links.lines().filter_map(|it| it.split_once('='));
     let own = values.filter(|(name, _)| name.trim() == "addr");
     let all: Vec<IpAddr> = own.filter_map(|(_, value)| value.trim().parse().ok()).collect();
