@@ -32,6 +32,7 @@ use crate::{
 
 /// How many application machines may join with the token of `pgcm init`.
 const APPS: u32 = 10;
+const LEAVE: &str = "`pgcm leave`";
 
 /// Prints why nothing was changed, and what to paste.
 fn refused(error: impl Into<SetupError>) -> Exit {
@@ -128,14 +129,22 @@ async fn carry_out(work: Work, consent: Consent) -> Result<(Place, String), Exit
         Ok(joined) => return Ok((plan.place.clone(), last_words(&plan, &joined))),
         Err(error) => aside(chain(&error)),
     }
-    undo::run(&plan.place, None).await.map_err(|error| unfinished(&error))?;
+    // Before the first change and after the last one, the record is that of the whole machine, which must not leave.
+    let is_adding =
+        Record::read(&plan.place).is_ok_and(|it| it.is_some_and(|it| it.before.is_some()));
+    if plan.only_adds() && !is_adding {
+        aside("nothing is half done; run this command again");
+        return Err(Exit::Refused);
+    }
+    let next = if plan.only_adds() { "this command again" } else { LEAVE };
+    undo::run(&plan.place, None).await.map_err(|error| unfinished(&error, next))?;
     aside("everything was put back");
     Err(Exit::PutBack)
 }
 
-fn unfinished(error: &SetupError) -> Exit {
+fn unfinished(error: &SetupError, next: &str) -> Exit {
     aside(format_args!(
-        "not everything is put back: {}; correct that, and run `pgcm leave`",
+        "not everything is put back: {}; correct that, and run {next}",
         chain(error)
     ));
     Exit::ManualAction
@@ -232,6 +241,9 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> CommandRe
             }
             leaver => leaver.map_err(refused)?,
         };
+        if !args.consent.dry_run {
+            leaver.until_settled().await;
+        }
         let plan = leaver.plan().await.map_err(refused)?;
         consent::ask(
             &[list("pgcm will", &plan.steps), list("Note", &plan.notes)].concat(),
@@ -242,7 +254,9 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> CommandRe
         let has_begun = || Record::read(&place).is_ok_and(|it| it.is_none_or(|it| !it.is_complete));
         let left = leaver.leave().await;
         let left =
-            left.map_err(|error| if has_begun() { unfinished(&error) } else { refused(error) })?;
+            left.map_err(
+                |error| if has_begun() { unfinished(&error, LEAVE) } else { refused(error) },
+            )?;
         let rest = left
             .commands
             .map(|it| format!("\nTo remove pgcm's login from the store, paste this:\n\n{it}"));

@@ -23,9 +23,11 @@ use crate::{
     setup::{
         error::SetupError,
         join::spare_key,
+        listing,
         plan::{Application, Plan, Signer},
         units::LAST_CLIENTS,
     },
+    store::lock::Acquired,
     tls::issue::{self, Validity, Wish},
     wiring,
 };
@@ -73,6 +75,22 @@ impl Plan {
 
     /// Makes all changes. After an error, [`undo`](super::undo) puts the machine back.
     pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
+        if !self.only_adds() {
+            return self.change().await;
+        }
+        // Its agents restart, which no failover must meet.
+        let name = &self.record.machine.name;
+        let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm join", "join"));
+        if let Acquired::HeldElsewhere(other) = lock.acquire(super::LOCK_WAIT).await? {
+            return Err(SetupError::Locked(other.holder));
+        }
+        let changed = self.change().await;
+        // Otherwise it expires.
+        let _ = lock.release().await;
+        changed
+    }
+
+    async fn change(&self) -> Result<Joined, SetupError> {
         let Self { record, place, user, .. } = self;
         record.write(place)?;
         self.loans.iter().try_for_each(|loan| loan.give_to(user))?;
@@ -93,7 +111,11 @@ impl Plan {
             systemctl(&["restart", &unit]).await?;
         }
         self.until_they_work().await?;
-        self.store.add_machine(&record.machine).await?;
+        if self.only_adds() {
+            listing::renew(place, record, false).await?;
+        } else {
+            self.store.add_machine(&record.machine).await?;
+        }
         let hosts = self.store.hosts().await?;
         let missing = self.nodes.iter().filter(|it| it.runs && !hosts.contains(&it.name));
         let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();

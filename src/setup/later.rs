@@ -2,13 +2,13 @@
 
 use std::{path::Path, sync::Arc};
 
-use pgcm_system::user::Identity;
+use pgcm_system::{error::chain, streams, user::Identity};
 
 use crate::{
     config::Postgres,
     machine::place::Place,
     manager::profile,
-    model::{Check, ClusterView, Finding, invitation::Node},
+    model::{AgentKind, Check, ClusterView, Finding, invitation::Node},
     setup::{
         SetupOptions,
         error::SetupError,
@@ -29,11 +29,21 @@ pub(super) async fn plan(
     setup_options: &SetupOptions,
 ) -> Result<Work, SetupError> {
     let is_asked_for = !setup_options.databases.is_empty();
-    // A repeated command succeeds also while the cluster is down. It says so if the store does not answer.
-    let found = draft(&place, &record, is_asked_for).await.ok().flatten();
+    let found = match draft(&place, &record, is_asked_for).await {
+        // A repeated command succeeds also while the cluster is down.
+        Err(error) if !is_asked_for => {
+            let why = chain(&error);
+            streams::aside(format_args!(
+                "pgcm: cannot tell whether a new PgBouncer here leads to the primary: {why}"
+            ));
+            None
+        }
+        found => found?,
+    };
     let Some((mut draft, store)) = found else { return Ok(Work::Done(place, Box::new(record))) };
     let (name, user) = (record.machine.name.clone(), Identity::of(&record.user)?);
     let Some(pooler) = draft.find_pooler(&name, setup_options).await? else {
+        draft.notes.iter().for_each(|note| streams::aside(format_args!("pgcm: {note}")));
         return Ok(Work::Done(place, Box::new(record)));
     };
     if pooler.user != user {
@@ -45,13 +55,12 @@ pub(super) async fn plan(
 
 /// Warns of each such PgBouncer, if the machine has joined with the configuration `file`. Only root can know that.
 pub(crate) async fn unmanaged(file: &Path) -> Option<Vec<Finding>> {
-    let place = Place::of(Some(file)).ok()?;
-    let record = Record::read(&place).ok()?.filter(|it| it.is_complete)?;
+    let (place, record) = Record::of_joined(file)?;
     let (mut draft, _) = draft(&place, &record, false).await.ok()??;
     let name = &record.machine.name;
     draft.find_fronts(name, &SetupOptions::default()).await.ok()?;
     let found = pooler::survey(draft.map(name).ok()?, &draft.managed(), &[]).await.ok()?;
-    let command = if record.machine.signs && record.machine.is_node() { "init" } else { "join" };
+    let command = if draft.found.api.ca_directory.as_os_str().is_empty() { "join" } else { "init" };
     let warn = |(process, _): &(pooler::Process, bool)| {
         let file = process.files.first().display();
         Check::AgentExpected.warn(
@@ -77,12 +86,16 @@ async fn draft(
     let config = draft.given()?;
     (draft.found, draft.before) = (config.clone(), Some(record.clone()));
     let is_in_doubt = record.fronts.is_none() && record.machine.is_node() && !is_asked_for;
-    if is_in_doubt || draft.managed().others().await?.is_empty() {
+    // Then the operator has set up a proxy by hand, and keeps it up to date.
+    let is_by_hand = record.machine.agents.contains(&AgentKind::Proxy)
+        == config.pgbouncer.admin_sockets.is_empty();
+    if is_in_doubt || is_by_hand || draft.managed().others().await?.is_empty() {
         return Ok(None);
     }
     let store = store_access::connect(&config, &Identity::of(&record.user)?).await?;
     let view = store.upgrade().await?.active.ok_or(SetupError::NoPrimary)?;
     (draft.nodes, draft.fronts) = (nodes_of(&view), record.fronts.clone().unwrap_or_default());
+    draft.system_identifier = view.system_identifier;
     if record.machine.is_node() {
         let manager = profile::of(config.manager).setup();
         let lost = SetupError::NoManager("first start Postgres with its cluster manager");

@@ -15,8 +15,7 @@ use crate::{
 
 /// Warns if the machine has joined with the configuration `file`, but is not `listed`. Only root can know that.
 pub(crate) fn forgotten(file: &Path, listed: &[Machine]) -> Option<Finding> {
-    let place = Place::of(Some(file)).ok()?;
-    let record = Record::read(&place).ok()?.filter(|it| it.is_complete)?;
+    let (_, record) = Record::of_joined(file)?;
     let name = &record.machine.name;
     let words = format!(
         "{name} has joined the cluster, but the store no longer lists it. So its certificate is not renewed, and a \

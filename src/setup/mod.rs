@@ -21,7 +21,7 @@ pub(crate) mod undo;
 mod units;
 pub(crate) mod upgrade;
 
-use std::{fs::File, path::PathBuf, sync::Arc};
+use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use nix::{
     fcntl::{Flock, FlockArg},
@@ -39,6 +39,9 @@ use crate::{
     },
     wiring,
 };
+
+/// How long a command waits for the failover lock. Another machine may be joining or leaving.
+const LOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// What the operator has said on the command line.
 #[derive(Debug, Clone, Default)]

@@ -59,6 +59,6 @@ pub(crate) struct Plan {
 impl Plan {
     /// Whether the machine has joined before.
     pub(crate) fn only_adds(&self) -> bool {
-        self.application.is_none()
+        self.record.before.is_some()
     }
 }

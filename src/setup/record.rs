@@ -1,6 +1,6 @@
 //! What `pgcm init` or `join` has changed on this machine: the file `joined.json`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,13 @@ impl Record {
         record::read(&place.record())
     }
 
+    /// That of the machine, if it has joined with the configuration `file`. Only root can read it.
+    pub(super) fn of_joined(file: &Path) -> Option<(Place, Self)> {
+        let place = Place::of(Some(file)).ok()?;
+        let record = Self::read(&place).ok()?.filter(|it| it.is_complete)?;
+        Some((place, record))
+    }
+
     /// The records of all clusters of this machine, each with its place.
     pub(crate) fn all() -> Result<Vec<(Place, Self)>, MachineError> {
         let with_record =
@@ -69,13 +76,21 @@ impl Record {
         all.changes.units.extend_from_slice(&self.changes.units);
         all.changes.created.extend_from_slice(&self.changes.created);
         all.owners.extend_from_slice(&self.owners);
-        all.adopted.extend_from_slice(&self.adopted);
+        let system_identifier = Some(self.system_identifier.clone());
+        let own =
+            |it: &Adopted| Adopted { system_identifier: system_identifier.clone(), ..it.clone() };
+        all.adopted.extend(self.adopted.iter().map(own));
         all
     }
 
-    /// The units of the agents that ran before these changes.
+    /// The units of its agents.
+    pub(super) fn agents(&self, place: &Place) -> Vec<String> {
+        self.machine.agents.iter().map(|it| place.unit(it)).collect()
+    }
+
+    /// Those that ran before these changes.
     pub(super) fn earlier_agents(&self, place: &Place) -> Vec<String> {
-        self.before.iter().flat_map(|it| &it.machine.agents).map(|it| place.unit(it)).collect()
+        self.before.iter().flat_map(|it| it.agents(place)).collect()
     }
 
     pub(super) fn write(&self, place: &Place) -> Result<(), MachineError> {

@@ -18,7 +18,7 @@ use crate::{
     manager::profile,
     model::AgentKind,
     setup::{
-        error::SetupError, leave::last_clients::LastClients, record::Record, store_access,
+        error::SetupError, leave::last_clients::LastClients, listing, record::Record, store_access,
         units::STAND_IN,
     },
     wiring,
@@ -30,12 +30,48 @@ use crate::{
 /// The first part that fails. The record stays, so that the next command continues.
 pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(), SetupError> {
     let Some(record) = Record::read(place)? else { return Ok(()) };
+    let undone = put_back(place, &record, last).await;
+    if let Some(before) = &record.before {
+        return return_to(before, place, undone).await;
+    }
+    undone?;
+    files::remove(&place.record()).map_err(MachineError::change(&place.record()))?;
+    if *place != Place::default() {
+        let _ = fs::remove_dir(place.directory());
+    }
+    Ok(systemctl(&["daemon-reload"]).await?)
+}
+
+/// Starts the agents that the machine had `before`, also if not all is `undone`. Clients depend on them.
+async fn return_to(
+    before: &Record,
+    place: &Place,
+    undone: Result<(), SetupError>,
+) -> Result<(), SetupError> {
+    let mut results = vec![systemctl(&["daemon-reload"]).await];
+    for unit in before.agents(place) {
+        // It may have failed too often.
+        let _ = systemctl(&["reset-failed", &unit]).await;
+        results.push(systemctl(&["restart", &unit]).await);
+    }
+    undone?;
+    results.into_iter().collect::<Result<(), _>>()?;
+    before.write(place)?;
+    // Without the store, the next `pgcm join` corrects its list.
+    let _ = listing::renew(place, before, false).await;
+    Ok(())
+}
+
+async fn put_back(
+    place: &Place,
+    record: &Record,
+    last: Option<&LastClients>,
+) -> Result<(), SetupError> {
     let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
     record.changes.stop_units().await?;
-    let earlier = record.earlier_agents(place);
     // It would write PgBouncer's files again.
-    if let Some(proxy) = earlier.iter().find(|it| **it == place.unit(AgentKind::Proxy)) {
-        systemctl(&["stop", proxy]).await?;
+    if record.before.as_ref().is_some_and(|it| it.machine.agents.contains(&AgentKind::Proxy)) {
+        systemctl(&["stop", &place.unit(AgentKind::Proxy)]).await?;
     }
     // The proxy has just started it. A package of an earlier version does not have it.
     let _ = systemctl(&["stop", &place.unit(STAND_IN)]).await;
@@ -45,14 +81,14 @@ pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(),
     if let Some(text) = text.filter(|text| Some(text) != old.as_ref() || sha256(text) == *written) {
         let config = load::load(&file)?;
         let reloads = last.is_none_or(|it| !it.is_forwarding);
-        user.during(free_pgbouncer(&record, &config, reloads))
+        user.during(free_pgbouncer(record, &config, reloads))
             .await
             .map_err(MachineError::Switch)??;
         if let Some(last) = last {
             last.start(place, &user).await?;
         }
-        if !record.is_without_etcd {
-            leave_cluster(&record, &config, &user).await?;
+        if !record.is_without_etcd && record.before.is_none() {
+            leave_cluster(record, &config, &user).await?;
         }
         if sha256(&text) != *written {
             files::replace(&files::beside(&file, ".before-leave"), text, Owner::Writer)?;
@@ -64,23 +100,7 @@ pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(),
     }
     // The user removes its files while it still has their directories.
     record.changes.remove_files(&user).await?;
-    for owner in &record.owners {
-        give_back(place, &user, owner)?;
-    }
-    if let Some(before) = &record.before {
-        systemctl(&["daemon-reload"]).await?;
-        for unit in &earlier {
-            // An earlier start may have failed too often.
-            let _ = systemctl(&["reset-failed", unit]).await;
-            systemctl(&["restart", unit]).await?;
-        }
-        return Ok(before.write(place)?);
-    }
-    files::remove(&place.record()).map_err(MachineError::change(&place.record()))?;
-    if *place != Place::default() {
-        let _ = fs::remove_dir(place.directory());
-    }
-    Ok(systemctl(&["daemon-reload"]).await?)
+    Ok(record.owners.iter().try_for_each(|owner| give_back(place, &user, owner))?)
 }
 
 /// If another cluster has files in that directory, it gives it back when it leaves.
@@ -131,9 +151,6 @@ async fn leave_cluster(
     user: &Identity,
 ) -> Result<(), SetupError> {
     let (store, own) = (store_access::connect(config, user).await?, &record.machine);
-    if let Some(before) = &record.before {
-        return Ok(store.add_machine(&before.machine).await?);
-    }
     store.remove_machine(&own.name).await?;
     if own.is_node() {
         let is_other =

@@ -4,7 +4,7 @@ pub(crate) mod last_clients;
 mod pooler;
 mod settle;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use pgcm_system::{error::chain, files, user::Identity};
 
@@ -26,9 +26,6 @@ use crate::{
     store::{Store, lock::Acquired, upgrade::Stored},
     wiring,
 };
-
-/// Another machine may be leaving.
-const LOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// How this machine would leave now.
 pub(crate) struct Departure {
@@ -69,7 +66,6 @@ impl Leaver {
 
     /// Changes nothing.
     pub(crate) async fn plan(&self) -> Result<Departure, SetupError> {
-        self.until_settled().await;
         // A join that has not ended leaves what was there before it.
         let Record { is_complete: has_joined, keeps_keys, .. } = self.record;
         let keeps_keys = keeps_keys && !has_joined;
@@ -218,13 +214,16 @@ impl Leaver {
 
     /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
     pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
+        self.until_settled().await;
         let name = &self.record.machine.name;
         let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm leave", "leave"));
-        let is_locked = match lock.acquire(LOCK_WAIT).await {
+        let is_locked = match lock.acquire(super::LOCK_WAIT).await {
             Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
             acquired => acquired.map(drop),
         };
         let left = async {
+            // The last holder of the lock may have moved the primary.
+            self.until_settled().await;
             let departure = self.plan().await?;
             if !departure.record.is_without_etcd {
                 is_locked?;

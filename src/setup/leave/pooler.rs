@@ -70,10 +70,12 @@ impl Leaver {
         let is_local = is_safe || stays_on_standby || primary == record.machine.name;
         // Then the cluster has its old ports and machines.
         let is_in_place = stored.rollout.as_ref().is_some_and(|it| it.has_ended() && !it.has_moved);
-        let is_upgraded = !is_in_place
-            && has_left(stored, |view| view.system_identifier == record.system_identifier);
-        let works = |way: &OriginalRoute| match way {
-            _ if is_upgraded || self.record.stays_at_primary => false,
+        let is_upgraded = |it: &Adopted| {
+            let own = it.system_identifier.as_ref().unwrap_or(&self.record.system_identifier);
+            !is_in_place && has_left(stored, |view| view.system_identifier == *own)
+        };
+        let works = |it: &Adopted, way: &OriginalRoute| match way {
+            _ if is_upgraded(it) || self.record.stays_at_primary => false,
             OriginalRoute::Indirect => true,
             OriginalRoute::Local => is_local,
             OriginalRoute::Fixed(node) => *node == primary,
@@ -86,12 +88,17 @@ impl Leaver {
             .await
             .map_err(MachineError::Switch)?;
         let both = || self.record.adopted.iter().zip(&templates);
-        let stays = both().any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
+        let stays =
+            both().any(|(it, text)| follows(&it.reverted(text, |way| works(it, way), |_| true)));
         let render = |keeps_passwords: bool| {
             let is_needed = |line: &str| keeps_passwords && line.starts_with(AUTH_FILE);
             let one = |(it, text): (&Adopted, &String)| {
                 let name = it.template.display().to_string();
-                template::render(&name, &it.reverted(text, works, is_needed), &context)
+                template::render(
+                    &name,
+                    &it.reverted(text, |way| works(it, way), is_needed),
+                    &context,
+                )
             };
             both().map(one).collect::<Result<Vec<_>, _>>()
         };
@@ -107,9 +114,9 @@ impl Leaver {
                 adopted.target.display()
             ));
         }
-        let unedited = both().flat_map(|(it, text)| it.unedited(text));
-        let could_work =
-            unedited.filter(|it| it.way == OriginalRoute::Local && !is_local && !is_upgraded);
+        let unedited =
+            both().filter(|(it, _)| !is_upgraded(it)).flat_map(|(it, text)| it.unedited(text));
+        let could_work = unedited.filter(|it| it.way == OriginalRoute::Local && !is_local);
         notes.extend(stays.then(|| staying(&primary, could_work)));
         Ok(notes)
     }

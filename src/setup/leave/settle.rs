@@ -19,7 +19,7 @@ const LONGEST: Duration = Duration::from_secs(120);
 
 impl Leaver {
     /// Returns when the databases may use their load balancer or floating address again.
-    pub(super) async fn until_settled(&self) {
+    pub(crate) async fn until_settled(&self) {
         let Some(age) = self.since_last_move().filter(|_| !self.record.stays_at_primary) else {
             return;
         };
@@ -27,7 +27,7 @@ impl Leaver {
         let needed = sections.map(|it| it.notices_within()).fold(SHORTEST, Duration::max);
         if let Some(rest) = needed.min(LONGEST).checked_sub(age) {
             streams::aside(format_args!(
-                "pgcm: the primary has just moved; waiting {} s, so that your load balancer has noticed that",
+                "pgcm: the primary may have just moved; waiting {} s, so that your load balancer has noticed that",
                 rest.as_secs() + 1
             ));
             sleep(rest).await;

@@ -14,10 +14,7 @@ use crate::{
     haproxy,
     machine::{changes::NewFile, place::Place},
     manager::setup::Local,
-    model::{
-        AgentKind,
-        invitation::{Front, Node},
-    },
+    model::invitation::{Front, Node},
     setup::{
         SetupOptions,
         error::SetupError,
@@ -179,12 +176,7 @@ impl Draft {
 
     /// What the proxy of this machine has already.
     pub(in crate::setup) fn managed(&self) -> Managed {
-        let has_proxy = |it: &Record| it.machine.agents.contains(&AgentKind::Proxy);
-        if self.before.as_ref().is_some_and(has_proxy) {
-            Managed::of(&self.found)
-        } else {
-            Managed::default()
-        }
+        self.before.as_ref().map(|_| Managed::of(&self.found)).unwrap_or_default()
     }
 
     /// The PgBouncers of this machine that pgcm does not manage yet. A node needs none.
@@ -198,7 +190,11 @@ impl Draft {
         let (is_node, floating) = (map.own.is_some(), map.floating().next());
         let pooler = match pooler::find(map, &managed, setup_options).await? {
             Search::Found(pooler) => *pooler,
-            Search::Others(_) if self.before.is_some() => return Ok(None),
+            Search::Others(others) if self.before.is_some() => {
+                let note = floating.filter(|_| is_node).map(words::left_alone);
+                self.notes.push(note.unwrap_or_else(|| words::not_taken(&others)));
+                return Ok(None);
+            }
             Search::Others(others) if is_node => {
                 self.notes.extend(floating.filter(|_| !others.is_empty()).map(words::left_alone));
                 self.found.pgbouncer.admin_sockets.clear();
@@ -215,6 +211,8 @@ impl Draft {
             if proxy.hold_without_primary.get().is_zero() {
                 proxy.hold_without_primary = secs(50);
             }
+        }
+        if self.before.is_none() {
             proxy.floating_address.clear();
         }
         pgbouncer.admin_sockets.extend(pooler.processes.iter().map(|it| it.socket.clone()));

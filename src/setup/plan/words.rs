@@ -96,6 +96,15 @@ pub(super) fn left_alone(floating: IpAddr) -> String {
     )
 }
 
+/// Why a machine that has joined gets no other PgBouncer. `others` says where the databases lead.
+pub(super) fn not_taken(others: &[String]) -> String {
+    format!(
+        "another PgBouncer runs here, but none of its databases is seen to lead to the primary ({}); if one does, add \
+         --database NAME",
+        others[..others.len().min(5)].join("; ")
+    )
+}
+
 pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
     let mut notes = Vec::new();
     for process in pooler.iter().flat_map(|it| &it.processes) {

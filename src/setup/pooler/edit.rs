@@ -45,6 +45,9 @@ pub struct Adopted {
     pub original: String,
     pub changed: Vec<Changed>,
     pub added: Vec<String>,
+    /// Of the cluster to which the old lines lead, if the file came after the machine had joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system_identifier: Option<String>,
 }
 
 /// What is to be done to a file, by the numbers of its lines.
@@ -135,7 +138,10 @@ impl Adopted {
         }
         let added = edits.settings.values().flatten().cloned().collect();
         let path = pgcm_system::files::beside(&target, ".template");
-        (Self { target, template: path, original: text, changed, added }, template)
+        (
+            Self { target, template: path, original: text, changed, added, ..Self::default() },
+            template,
+        )
     }
 
     /// What pgcm has done to the database in this `line`, or to another one at the same place.

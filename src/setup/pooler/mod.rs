@@ -13,14 +13,14 @@ use std::{
 use pgcm_system::{address, files, listening, running, user::Identity};
 
 use crate::{
-    agent::proxy::adoption::AUTH_FILE,
+    agent::proxy::{adoption::AUTH_FILE, render::LAST_GOOD},
     checks::tcp::{TIMEOUTS, USER_TIMEOUT, USER_TIMEOUT_MS},
     config::Config,
     machine::MachineError,
     manager::setup::USER,
     pgbouncer::{
         Console,
-        files::Files,
+        files::{Files, real},
         ini::{self, Entry},
         version::Version,
     },
@@ -139,20 +139,27 @@ pub(super) struct Managed {
     pub sockets: Vec<PathBuf>,
     /// The files that it writes.
     files: Vec<PathBuf>,
+    /// Then the PgBouncers that the proxy of another cluster has are left out too.
+    has_joined: bool,
 }
 
 impl Managed {
     pub(super) fn of(config: &Config) -> Self {
-        let files = config.proxy.templates.iter().map(|it| it.target.clone()).collect();
-        Self { sockets: config.pgbouncer.admin_sockets.clone(), files }
+        let sockets = config.pgbouncer.admin_sockets.clone();
+        let templates = config.proxy.templates.iter().filter(|_| !sockets.is_empty());
+        Self { files: templates.map(|it| it.target.clone()).collect(), sockets, has_joined: true }
     }
 
     /// The other PgBouncers of this machine.
     pub(super) async fn others(&self) -> Result<Vec<Process>, SetupError> {
-        // `/var/run` is a link.
-        let real = |it: &PathBuf| it.canonicalize().unwrap_or(it.clone());
+        let is_foreign = |file: &Path| {
+            self.has_joined
+                && self.files.iter().all(|it| it != file)
+                && files::beside(file, LAST_GOOD).exists()
+        };
         let mut all = processes().await?;
         all.retain(|process| self.sockets.iter().all(|it| real(it) != real(&process.socket)));
+        all.retain(|process| !process.files.entries().iter().any(|it| is_foreign(it.file)));
         Ok(all)
     }
 }
