@@ -15,7 +15,7 @@ use crate::{
         init::Work,
         node,
         plan::{draft::Draft, finish::Parts},
-        pooler,
+        pooler::{Process, survey::survey},
         record::Record,
         store_access,
     },
@@ -59,9 +59,9 @@ pub(crate) async fn unmanaged(file: &Path) -> Option<Vec<Finding>> {
     let (mut draft, _) = draft(&place, &record, false).await.ok()??;
     let name = &record.machine.name;
     draft.find_fronts(name, &SetupOptions::default()).await.ok()?;
-    let found = pooler::survey(draft.map(name).ok()?, &draft.managed(), &[]).await.ok()?;
+    let found = survey(draft.map(name).ok()?, &draft.managed(), &[]).await.ok()?;
     let command = if draft.found.api.ca_directory.as_os_str().is_empty() { "join" } else { "init" };
-    let warn = |(process, _): &(pooler::Process, bool)| {
+    let warn = |(process, _): &(Process, bool)| {
         let file = process.files.first().display();
         Check::AgentExpected.warn(
             format!(

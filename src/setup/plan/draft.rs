@@ -20,7 +20,7 @@ use crate::{
         error::SetupError,
         node,
         plan::words,
-        pooler::{self, Managed, Pooler, Search, routes::Map},
+        pooler::{self, Pooler, Search, routes::Map, survey::Managed},
         record::Record,
     },
     wiring,
