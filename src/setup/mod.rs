@@ -19,7 +19,7 @@ pub(crate) mod restore;
 mod store_access;
 pub(crate) mod undo;
 mod units;
-pub(crate) mod upgrade;
+pub mod upgrade;
 
 use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 

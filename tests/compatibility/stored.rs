@@ -5,7 +5,7 @@ use std::path::Path;
 use pgcm::{
     agent::{
         authority::tokens::Tokens,
-        proxy::{desired::desired, edits},
+        proxy::{desired::desired, edits, route::Route},
     },
     cli::history::as_json,
     config::load::load,
@@ -22,10 +22,13 @@ use pgcm::{
         format::{Format, MARKER},
         machine::Machine,
         registration::{AGENTS, Registration},
+        restore,
+        rollout::{ROLLOUT, Rollout},
         upgrade::{self, Intent, Side, Upgrade},
     },
     operation::restart::record as restart,
-    setup::record::Record,
+    setup::{self, record::Record},
+    store::document::{archive::Archive, objects::Renewal, state::State},
 };
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
@@ -89,6 +92,8 @@ fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
         CLUSTER => round_trip::<ClusterView>(old),
         LOCK | DELIVERER | upgrade::UPGRADE_LOCK => round_trip::<Attempt>(old),
         restart::KEY => round_trip::<restart::Record>(old),
+        restore::KEY => round_trip::<restore::Begun>(old),
+        ROLLOUT => round_trip::<Rollout>(old),
         upgrade::STATE => round_trip::<Upgrade>(old),
         upgrade::INTENT => round_trip::<Intent>(old),
         _ if [Side::Old.key(), Side::New.key()].contains(&key) => {
@@ -142,14 +147,16 @@ fn delivered(release: &Release, journal: &Value) -> Vec<String> {
     named(".pending[].done", lost(&journal["pending"][0]["done"], &json!(keys)))
 }
 
-/// pgcm must know the constraint of a move as its own, to remove it.
+/// pgcm must know its own constraints, to remove them.
 fn constraints(cib: &str) -> Vec<String> {
     let found = location::read(&Element::parse(cib).expect("XML"));
     assert!(!found.is_empty());
     let broken = |it: &location::Location| {
         let is_move = it.is_ours() && it.id == location::move_id(&it.resource);
         let is_known = is_move || it.id == location::preference_id(&it.resource);
-        unless(is_known && it.node.is_some() && it.until.is_some(), &format!("{it:?}"))
+        // Only the bans of a restore do not expire.
+        let is_known = (is_known && it.until.is_some()) || location::is_of_restore(&it.id);
+        unless(is_known && it.node.is_some(), &format!("{it:?}"))
     };
     found.iter().flat_map(broken).collect()
 }
@@ -162,6 +169,7 @@ fn patroni(old: &Value) -> Vec<String> {
     let mut broken = named(".pgcm", lost(&unmarked(&old["pgcm"]), &json!(read.before_pgcm)));
     broken
         .extend(named(".pgcm-mode", lost(&unmarked(&old["pgcm-mode"]), &json!(read.before_mode))));
+    broken.extend(named(".pgcm-restore", lost(&old["pgcm-restore"], &read.restore)));
     let is_ours =
         |slot: &Value| slot["name"].as_str().is_some_and(|it| it.starts_with(slots::PREFIX));
     let ignored = read.ignore_slots.as_array();
@@ -179,15 +187,21 @@ fn file(dir: &Path, name: &str) -> Vec<String> {
     let text = || read(&dir.join(name));
     let value = || serde_json::from_str::<Value>(&text()).expect("JSON");
     match name {
-        "cib.xml" => constraints(&text()),
-        "patroni.json" | "patroni-upgrade.json" => patroni(&value()),
+        "cib.xml" | "cib-restore.xml" => constraints(&text()),
+        "patroni.json" | "patroni-upgrade.json" | "patroni-restore.json" => patroni(&value()),
         // It has the texts of files, whose line breaks `round_trip` would escape.
-        "joined-node.json" | "joined-app.json" => {
+        "joined-node.json" | "joined-app.json" | "joined-adding.json" => {
             lost(&unmarked(&value()), &json!(serde_json::from_str::<Record>(&text()).ok()))
         }
         "joined-node.toml" | "joined-app.toml" => {
             Vec::from_iter(load(&dir.join(name)).err().map(|error| format!(": {error}")))
         }
+        "upgrade.json" => round_trip::<setup::upgrade::Record>(&value()),
+        "pgbouncer.ini.pgcm-route" => round_trip::<Route>(&value()),
+        // The objects in Consul and in Kubernetes.
+        "document-state.json" => round_trip::<State>(&value()),
+        "document-archive.json" => round_trip::<Archive>(&value()),
+        "document-lease.json" => round_trip::<Renewal>(&value()),
         "tokens.json" => round_trip::<Tokens>(&value()),
         "pgbouncer.ini" => {
             let is_known = edits::is_marked(&text()) && !edits::is_edit(text().as_bytes(), None);

@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[test]
-fn the_agent_offers_the_same_parameters_and_actions() {
+fn the_agent_has_the_same_parameters_actions_and_attributes() {
     let described =
         Element::parse(&crate::meta_data::xml(pgcm_version::of_this_build!())).expect("XML");
     let mut today = BTreeSet::new();
@@ -36,6 +36,9 @@ fn the_agent_offers_the_same_parameters_and_actions() {
             today.insert(format!("default {name} \"{}\"", content.attribute("default")));
         }
     }
+    // The nodes of one cluster have different versions during an update.
+    let names = format!("{:?}", Names::of("RESOURCE"));
+    today.extend(names.split('"').skip(1).step_by(2).map(|it| format!("attribute {it}")));
     assert_listed("agent.txt", &today);
 }
 

@@ -68,7 +68,7 @@ enum TaskError {
 
 /// What an upgrade has found and changed on this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Record {
+pub struct Record {
     /// The ID of the rollout.
     rollout: u64,
     phase: Phase,

@@ -23,7 +23,7 @@ use crate::{
 const MOST_BYTES: usize = 320_000;
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Archive {
+pub struct Archive {
     /// Each value with the revision at which it was written.
     values: BTreeMap<String, (Revision, String)>,
 }

@@ -3,11 +3,11 @@
 //! All keys are in one JSON document. A transaction changes a copy, writes it if the object still has the version of that
 //! copy, and otherwise begins again.
 
-mod archive;
+pub mod archive;
 mod cache;
 mod leases;
 pub mod objects;
-mod state;
+pub mod state;
 
 use std::{
     collections::BTreeMap,

@@ -11,7 +11,7 @@ use crate::store::{
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct State {
+pub struct State {
     pub revision: Revision,
     pub keys: BTreeMap<String, Key>,
     /// Fields of a newer pgcm.
@@ -20,7 +20,7 @@ pub(super) struct State {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Key {
+pub struct Key {
     /// `None` if it is in the archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
