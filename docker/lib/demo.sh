@@ -2,8 +2,8 @@
 # shellcheck shell=bash
 
 clients=8
-load_s=20
-failover_after_s=6
+load_s=12
+failover_after_s=3
 demo_url=postgresql://app:app@127.0.0.1:6432/app
 
 demo_sql() { in_node "$load_node" psql -XAtq "$demo_url" "$@"; }
