@@ -114,6 +114,11 @@ pub fn token(entry: &Entry) -> i64 {
     value["fencing_token"].as_i64().unwrap_or(entry.create_revision.0)
 }
 
+/// Whether the holder in `entry` has borrowed the lock, or has got it back from a borrower.
+pub fn was_lent(entry: &Entry) -> bool {
+    token(entry) != entry.create_revision.0
+}
+
 /// The lowest fencing token that anybody can get who takes the lock after `snapshot` was read.
 pub fn next_token(snapshot: &Snapshot) -> i64 {
     snapshot.revision.next().0

@@ -58,6 +58,8 @@ async fn failovers_borrow_the_lock_one_after_the_other_and_nobody_else_gets_it()
     cluster.fault("prepare", Fault::Waits);
     let meanwhile = async {
         cluster.is_called("pg01/supervise prepare", 1).await;
+        let lent = etcd.get(LOCK).await.unwrap().unwrap();
+        assert_eq!([&before, &lent].map(pgcm::store::lock::was_lent), [false, true]);
         assert_eq!(run(&etcd, borrowing("at the same time")).await.exit, Exit::Locked);
         cluster.heal();
     };

@@ -8,7 +8,7 @@ use crate::{
         ROLLING,
         record::{KEY, Record},
     },
-    store::Snapshot,
+    store::{Snapshot, lock},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -25,9 +25,11 @@ pub struct UnfinishedRestart {
 impl UnfinishedRestart {
     pub(super) fn of(snapshot: &Snapshot) -> Option<Self> {
         let Record { started_at, plan, .. } = Record::of(snapshot.get(KEY)?)?;
-        let lock: Option<Attempt> = snapshot.get(LOCK).and_then(|it| it.parsed());
-        // A restart lends its lock to the step that stops the primary.
-        let is_running = lock.is_some_and(|it| [ROLLING.purpose, FAILOVER].contains(&&*it.purpose));
+        let is_running = snapshot.get(LOCK).is_some_and(|entry| {
+            let purpose = entry.parsed::<Attempt>().unwrap_or_default().purpose;
+            // A restart lends its lock to the step that stops the primary.
+            purpose == ROLLING.purpose || (purpose == FAILOVER && lock::was_lent(entry))
+        });
         let command = if plan.only_pending { "pgcm restart --pending" } else { "pgcm restart" };
         let continue_with = plan.command.is_empty().then_some(command);
         Some(Self { started_at, is_running, done: plan.done().cloned().collect(), continue_with })
