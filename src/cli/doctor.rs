@@ -109,6 +109,7 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
     let connect_limit = config.failover.health_check_timeout.get();
     let options = PeerOptions { connect_limit, certificates: certificates.clone() };
     let status = assemble(&snapshot, ask_all(&store, &snapshot, &options).await, config);
+    let of_machine = found.len();
     let mut problems = unchecked(&seen(&status, &[], config));
     problems.extend(journal::unreadable(&snapshot));
     found.extend(problems.into_iter().map(ReportedFinding::from));
@@ -129,6 +130,13 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
         !check.is(Quality::Momentary) || (one.refuses() && *check == Check::DirectSessions)
     };
     found.extend(findings.filter(is_lasting));
+    let is_stop = |one: &ReportedFinding| one.refuses() && one.finding.check == Check::Maintenance;
+    // All else that is wrong with the cluster follows from that.
+    if status.restore.is_some() && found.iter().any(is_stop) {
+        let rest = found.split_off(of_machine);
+        found.extend(rest.into_iter().filter(is_stop));
+        return Some("the cluster, because it has no primary during a restore");
+    }
     None
 }
 
