@@ -116,8 +116,11 @@ fn place_of_wal(data: &Path, versions: (u32, u32)) -> Result<Option<Directory>, 
 /// The layout of the `old` cluster with the places for `version`, or for the newest one. Call it as the user of Postgres.
 fn with_new_places(old: Layout, version: Option<u32>) -> Result<Layout, Obstacle> {
     let (from, data, outside) = (old.from, &old.data.old, old.config.as_ref().map(|it| &it.old));
-    let wished =
-        version.map_or(format!("a newer Postgres than {from}"), |it| format!("Postgres {it}"));
+    let wished = match (version, newer(from)) {
+        (None, _) => format!("a newer Postgres than {from}"),
+        (Some(it), None) => format!("Postgres {it}"),
+        (Some(it), Some(other)) => format!("Postgres {it} (but that of Postgres {other})"),
+    };
     let to = version.or_else(|| newer(from));
     let (to, interim) =
         to.and_then(|to| Some((to, installed(to)?))).ok_or(Obstacle::Missing(wished))?;
