@@ -102,11 +102,14 @@ pub(super) async fn end_waiting(api: &Api, node: &str) -> Result<(), ManagerErro
     if as_service(api.dynamic()).await?.restore.is_null() {
         return Ok(());
     }
-    configure(api, &json!({KEY: {node: null}})).await?;
-    if waiting(&as_service(api.dynamic()).await?.restore).is_empty() {
-        resume(api).await?;
-    }
-    Ok(())
+    until("change its configuration", || async {
+        let left = api.configured(&json!({KEY: {node: null}})).await?.restore;
+        if waiting(&left).is_empty() {
+            api.configure(&resumed()).await?;
+        }
+        Ok(true)
+    })
+    .await
 }
 
 /// Removes what a restore has left, if somebody has ended its pause by hand. A later pause would look like that restore.
@@ -115,8 +118,9 @@ pub(super) async fn remove_if_resumed(api: &Api, now: &Dynamic) -> Result<(), Pa
     if is_left { api.configure(&json!({KEY: null})).await } else { Ok(()) }
 }
 
-async fn resume(api: &Api) -> Result<(), ManagerError> {
-    configure(api, &json!({"pause": null, KEY: null})).await
+/// The change that ends the restore and its pause.
+fn resumed() -> Value {
+    json!({"pause": null, KEY: null})
 }
 
 /// Call it as the user of Patroni.
@@ -248,7 +252,7 @@ impl Restore for Patroni {
         if as_service(api.own()).await?.role != "replica" {
             until_led(&api, "take the leader lock", from_ref(&config.node.name)).await?;
         }
-        resume(&api).await
+        configure(&api, &resumed()).await
     }
 
     async fn forget(&self, config: &Config, node: &str) -> Result<(), ManagerError> {

@@ -168,23 +168,23 @@ impl Api {
         body: &Value,
         limit: Duration,
     ) -> Result<(), PatroniError> {
-        self.logged_in(|| self.prepare(Method::POST, path, Some(body)).send(limit)).await
+        self.logged_in(|| self.prepare(Method::POST, path, Some(body)).send(limit)).await.map(drop)
     }
 
     /// If Patroni asks for a password that pgcm lacks, this reads it and sends the request again.
     async fn logged_in<F: Future<Output = Result<String, PatroniError>>>(
         &self,
         send: impl Fn() -> F,
-    ) -> Result<(), PatroniError> {
+    ) -> Result<String, PatroniError> {
         let answer = send().await;
         if self.finds_login
             && matches!(answer, Err(PatroniError::Refused { status: StatusCode::UNAUTHORIZED, .. }))
             && let Some(login) = running::at(&self.url).and_then(|settings| settings.login())
         {
             *self.login.lock() = Some(login);
-            return send().await.map(drop);
+            return send().await;
         }
-        answer.map(drop)
+        answer
     }
 
     /// The same as [`Self::own`] for the member with this `api_url`.
@@ -235,7 +235,12 @@ impl Api {
 
     /// Changes the configuration that all members share.
     pub async fn configure(&self, change: &Value) -> Result<(), PatroniError> {
-        self.change(Method::PATCH, "/config", change).await
+        self.change(Method::PATCH, "/config", change).await.map(drop)
+    }
+
+    /// The same, and returns the new configuration. [`Self::dynamic`] may have the old one until the member's next loop.
+    pub(super) async fn configured(&self, change: &Value) -> Result<Dynamic, PatroniError> {
+        parse("/config", &self.change(Method::PATCH, "/config", change).await?)
     }
 
     /// Makes all `count` standbys synchronous, until [`Self::restore_synchronous`].
@@ -289,7 +294,7 @@ impl Api {
     /// The reason.
     pub async fn may_change(&self) -> Result<(), PatroniError> {
         // Patroni checks the access first, and then refuses a request without content.
-        match self.change(Method::POST, "/switchover", &json!({})).await {
+        match self.change(Method::POST, "/switchover", &json!({})).await.map(drop) {
             Err(PatroniError::Refused { status: StatusCode::BAD_REQUEST, .. }) | Ok(()) => Ok(()),
             Err(error) => Err(error),
         }
@@ -322,7 +327,7 @@ impl Api {
             return Ok(());
         }
         let delete = || self.in_turn(self.prepare(Method::DELETE, "/switchover", None), self.limit);
-        match self.logged_in(delete).await {
+        match self.logged_in(delete).await.map(drop) {
             // Somebody else has removed or replaced it.
             Err(PatroniError::Refused {
                 status: StatusCode::NOT_FOUND | StatusCode::CONFLICT,
@@ -340,7 +345,12 @@ impl Api {
         parse(path, &self.in_turn(self.prepare(Method::GET, path, None), limit).await?)
     }
 
-    async fn change(&self, method: Method, path: &str, body: &Value) -> Result<(), PatroniError> {
+    async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<String, PatroniError> {
         self.logged_in(|| self.in_turn(self.prepare(method.clone(), path, Some(body)), self.limit))
             .await
     }
