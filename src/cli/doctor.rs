@@ -1,5 +1,7 @@
 //! `pgcm doctor`
 
+use std::sync::Arc;
+
 use pgcm_system::{error::chain, log::discard};
 use slog::Logger;
 
@@ -17,6 +19,7 @@ use crate::{
         AGENTS, AgentStatus, Check, Finding, Quality, ReportedFinding, StoreKind,
         expected::Expected,
         platform::{self, agent_remedy},
+        restore,
     },
     operation::{context::Context, failover, options::OperationOptions},
     report::{
@@ -26,6 +29,8 @@ use crate::{
     rpc::PeerOptions,
     setup::{later, listing},
     shutdown::signalled,
+    store::{Snapshot, Store},
+    tls::Certificates,
     wiring,
 };
 
@@ -106,12 +111,28 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
             found.push(ReportedFinding::from(unlisted(&agents, config)));
         }
     }
+    let mut of_cluster = check_cluster(config, &node, (store, &snapshot), certificates).await;
+    let is_stop = |one: &ReportedFinding| one.refuses() && one.finding.check == Check::Maintenance;
+    // All else that is wrong with the cluster follows from that.
+    let is_restoring = snapshot.get(restore::KEY).is_some() && of_cluster.iter().any(is_stop);
+    of_cluster.retain(|it| !is_restoring || is_stop(it));
+    found.extend(of_cluster);
+    is_restoring.then_some("the cluster, because it has no primary during a restore")
+}
+
+/// What the agents say, and what a failover would find.
+async fn check_cluster(
+    config: &Config,
+    node: &str,
+    (store, snapshot): (Arc<Store>, &Snapshot),
+    certificates: Arc<Certificates>,
+) -> Vec<ReportedFinding> {
+    let mut found = Vec::new();
     let connect_limit = config.failover.health_check_timeout.get();
     let options = PeerOptions { connect_limit, certificates: certificates.clone() };
-    let status = assemble(&snapshot, ask_all(&store, &snapshot, &options).await, config);
-    let of_machine = found.len();
+    let status = assemble(snapshot, ask_all(&store, snapshot, &options).await, config);
     let mut problems = unchecked(&seen(&status, &[], config));
-    problems.extend(journal::unreadable(&snapshot));
+    problems.extend(journal::unreadable(snapshot));
     found.extend(problems.into_iter().map(ReportedFinding::from));
     for AgentStatus { registration: it, suggestions, .. } in &status.agents {
         let (by, kind) = (format!("{}/{}", it.host, it.kind), Some(it.kind));
@@ -119,7 +140,7 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
         found.extend(suggestions.iter().map(of));
     }
 
-    let options = OperationOptions { dry_run: true, ..OperationOptions::new(config, &node) };
+    let options = OperationOptions { dry_run: true, ..OperationOptions::new(config, node) };
     let report = failover::run(&Context::new(options, store, certificates, discard())).await;
     if report.exit == Exit::Unreachable {
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
@@ -130,14 +151,7 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
         !check.is(Quality::Momentary) || (one.refuses() && *check == Check::DirectSessions)
     };
     found.extend(findings.filter(is_lasting));
-    let is_stop = |one: &ReportedFinding| one.refuses() && one.finding.check == Check::Maintenance;
-    // All else that is wrong with the cluster follows from that.
-    if status.restore.is_some() && found.iter().any(is_stop) {
-        let rest = found.split_off(of_machine);
-        found.extend(rest.into_iter().filter(is_stop));
-        return Some("the cluster, because it has no primary during a restore");
-    }
-    None
+    found
 }
 
 /// The list of expected agents is empty. `agents` are those that are registered now.
