@@ -19,12 +19,11 @@ use crate::{
         AGENTS, AgentStatus, Check, Finding, Quality, ReportedFinding, StoreKind,
         expected::Expected,
         platform::{self, agent_remedy},
-        restore,
     },
     operation::{context::Context, failover, options::OperationOptions},
     report::{
         doctor::{Diagnosis, causes},
-        status::gather::{ask_all, assemble, read, seen},
+        status::gather::{ask_all, assemble, read, seen, stopped_for_restore},
     },
     rpc::PeerOptions,
     setup::{later, listing},
@@ -114,7 +113,7 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
     let mut of_cluster = check_cluster(config, &node, (store, &snapshot), certificates).await;
     let is_stop = |one: &ReportedFinding| one.refuses() && one.finding.check == Check::Maintenance;
     // All else that is wrong with the cluster follows from that.
-    let is_restoring = snapshot.get(restore::KEY).is_some() && of_cluster.iter().any(is_stop);
+    let is_restoring = stopped_for_restore(&snapshot).is_some() && of_cluster.iter().any(is_stop);
     of_cluster.retain(|it| !is_restoring || is_stop(it));
     found.extend(of_cluster);
     is_restoring.then_some("the cluster, because it has no primary during a restore")

@@ -128,11 +128,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
             .filter(|it| it.side(it.active).is_guarded || it.stage.is_some()),
         restart: UnfinishedRestart::of(snapshot),
-        restore: snapshot.parsed(restore::KEY).filter(|it: &restore::Begun| {
-            !snapshot
-                .parsed(CLUSTER)
-                .is_some_and(|view: ClusterView| it.is_overtaken(&view.observed_at))
-        }),
+        restore: stopped_for_restore(snapshot),
         problems: Vec::new(),
     };
     let mut found =
@@ -249,4 +245,10 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
             barred: all(health.barred_logins),
         },
     }
+}
+
+/// The restore that has stopped the cluster, unless somebody has started that by hand.
+pub(crate) fn stopped_for_restore(snapshot: &Snapshot) -> Option<restore::Begun> {
+    let seen = snapshot.parsed::<ClusterView>(CLUSTER).map(|it| it.observed_at).unwrap_or_default();
+    snapshot.parsed::<restore::Begun>(restore::KEY).filter(|it| !it.is_overtaken(&seen))
 }
