@@ -13,7 +13,11 @@ use crate::{
         SetupOptions,
         error::SetupError,
         later, node,
-        plan::{Application, Plan, Signer, draft::Draft, finish::Parts},
+        plan::{
+            Application, Plan, Signer,
+            draft::Draft,
+            finish::{Member, Parts},
+        },
         record::Record,
         store_access,
     },
@@ -85,8 +89,9 @@ pub(crate) async fn plan(
     let authority = find_authority(&mut draft, &store).await?;
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
-    let application = Some(Application { key, signer: Signer::Own(authority), trusted, pin: None });
-    let parts = Parts { name, user, pooler, store, application };
+    let member =
+        Member::New(Application { key, signer: Signer::Own(authority), trusted, pin: None });
+    let parts = Parts { name, user, pooler, store, member };
     Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
 }
 

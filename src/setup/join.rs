@@ -25,7 +25,11 @@ use crate::{
         error::SetupError,
         init::Work,
         later, node,
-        plan::{Application, Signer, draft::Draft, finish::Parts},
+        plan::{
+            Application, Signer,
+            draft::Draft,
+            finish::{Member, Parts},
+        },
         record::Record,
         store_access,
     },
@@ -98,8 +102,8 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
         return Err(SetupError::NodesFirst(late.join(" and ")));
     }
     let (signer, pin) = (Signer::Other(Box::new(authority), applicant), Some(token.pin.clone()));
-    let application = Some(Application { key, signer, trusted, pin });
-    Ok(Work::Plan(Box::new(draft.finish(Parts { name, user, pooler, store, application }).await?)))
+    let member = Member::New(Application { key, signer, trusted, pin });
+    Ok(Work::Plan(Box::new(draft.finish(Parts { name, user, pooler, store, member }).await?)))
 }
 
 fn own_name(setup_options: &SetupOptions) -> Result<String, SetupError> {

@@ -14,7 +14,10 @@ use crate::{
         error::SetupError,
         init::Work,
         node,
-        plan::{draft::Draft, finish::Parts},
+        plan::{
+            draft::Draft,
+            finish::{Member, Parts},
+        },
         pooler::{Process, survey::survey},
         record::Record,
         store_access,
@@ -49,7 +52,8 @@ pub(super) async fn plan(
     if pooler.user != user {
         return Err(SetupError::OtherUser { found: pooler.user.name, needed: user.name });
     }
-    let parts = Parts { name, user, pooler: Some(pooler), store, application: None };
+    let member = Member::Known { machine: record.machine, pin: record.pin };
+    let parts = Parts { name, user, pooler: Some(pooler), store, member };
     Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
 }
 

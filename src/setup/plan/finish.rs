@@ -18,7 +18,7 @@ use crate::{
         systemd,
     },
     manager::profile,
-    model::{AgentKind, CLUSTER, Machine, invitation::Node},
+    model::{AgentKind, CLUSTER, Machine},
     setup::{
         error::SetupError,
         owners,
@@ -112,16 +112,18 @@ impl Draft {
         later.take_while(|_| self.before.is_some()).find(|it| !it.exists()).unwrap_or(usual)
     }
 
-    /// This machine as the store will list it, and the pin of its cluster. Adds the files of the `application`.
+    /// This machine as the store will list it, and the pin of its cluster. Adds the files of a new member.
     fn member(&mut self, config: &Config, parts: &Parts) -> Result<(Machine, String), SetupError> {
         let agents = [
             (AgentKind::Supervise, self.local.is_some()),
             (AgentKind::Proxy, parts.pooler.is_some()),
         ];
         let agents = agents.into_iter().filter_map(|(kind, runs)| runs.then_some(kind)).collect();
-        let Some(Application { key, signer, trusted, pin }) = &parts.application else {
-            let before = self.before.as_ref().ok_or(SetupError::NotJoined(self.place.config()))?;
-            return Ok((Machine { agents, ..before.machine.clone() }, before.pin.clone()));
+        let Application { key, signer, trusted, pin } = match &parts.member {
+            Member::New(application) => application,
+            Member::Known { machine, pin } => {
+                return Ok((Machine { agents, ..machine.clone() }, pin.clone()));
+            }
         };
         self.files.push(NewFile::public(config.api.ca_file.clone(), trusted.clone()));
         self.files.push(NewFile::secret(config.api.key_file.clone(), key.clone()));
@@ -136,7 +138,8 @@ impl Draft {
         let (text, config) = self.completed(&self.found)?;
         let units = self.units(&config, &parts.user, parts.pooler.as_ref()).await;
         let (machine, pin) = self.member(&config, &parts)?;
-        let Parts { user, pooler, store, application, .. } = parts;
+        let Parts { user, pooler, store, member, .. } = parts;
+        let application = if let Member::New(it) = member { Some(it) } else { None };
         let certificate = application.as_ref().map(|_| &config.api.certificate_file);
         let targets =
             Vec::from_iter(pooler.iter().flat_map(|it| &it.files).map(|(it, _)| &*it.target));
@@ -166,11 +169,11 @@ impl Draft {
         // Until then, HAProxy must disconnect the clients of a demoted node that has no pgcm.
         let is_last =
             self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
-        let agents = store.agents().await?;
-        let lacks_proxy = |it: &Node| {
-            it.name != record.machine.name && !agents.contains(&format!("{}/proxy", it.name))
+        let awaits_proxies = self.before.is_some() && {
+            let agents = store.agents().await?;
+            let mut others = self.nodes.iter().filter(|it| it.name != record.machine.name);
+            others.any(|it| !agents.contains(&format!("{}/proxy", it.name)))
         };
-        let awaits_proxies = self.before.is_some() && self.nodes.iter().any(lacks_proxy);
         let is_last = is_last && !awaits_proxies;
         let ports = load_balancer::ports(&wiring::consoles(&config));
         let sections = if is_last { haproxy::for_writers(&ports) } else { Vec::new() };
@@ -204,6 +207,11 @@ pub(in crate::setup) struct Parts {
     pub user: Identity,
     pub pooler: Option<Pooler>,
     pub store: Arc<Store>,
-    /// `None` if the draft has the record of an earlier command.
-    pub application: Option<Application>,
+    pub member: Member,
+}
+
+/// Whether the cluster knows this machine already.
+pub(in crate::setup) enum Member {
+    New(Application),
+    Known { machine: Machine, pin: String },
 }
