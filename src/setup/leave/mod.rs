@@ -214,7 +214,6 @@ impl Leaver {
 
     /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
     pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
-        self.until_settled().await;
         let name = &self.record.machine.name;
         let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm leave", "leave"));
         let is_locked = match lock.acquire(super::LOCK_WAIT).await {
@@ -222,7 +221,7 @@ impl Leaver {
             acquired => acquired.map(drop),
         };
         let left = async {
-            // The last holder of the lock may have moved the primary.
+            // The primary may have moved since the operator saw the plan.
             self.until_settled().await;
             let departure = self.plan().await?;
             if !departure.record.is_without_etcd {
