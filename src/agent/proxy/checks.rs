@@ -162,7 +162,8 @@ impl Checks for ProxyChecks {
         let destinations = self.destinations.borrow().clone();
         for console in &self.consoles {
             let follows = |name: &str, host: &str| {
-                destinations.placement.follows(name) && !destinations.is_for_readers(host)
+                destinations.placement.follows(name)
+                    && !destinations.is_for_readers(host, &self.node)
             };
             let limit = async { console.connect().await?.connection_limit(follows).await };
             // The findings say why a console does not answer.

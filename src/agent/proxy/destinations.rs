@@ -83,13 +83,22 @@ pub struct Destinations {
     /// The primary of the passive cluster in a major upgrade.
     pub passive: Option<Destination>,
     pub placement: Placement,
+    /// Whether a template has `local_or_primary`.
+    pub uses_local: bool,
 }
 
 impl Destinations {
-    /// Whether a database with these `hosts` leads to a standby, and not to the primary.
-    pub(super) fn is_for_readers(&self, hosts: &str) -> bool {
+    /// Whether a database with these `hosts` on the machine `own` leads to a standby, and gets no writers. One with
+    /// `local_or_primary` gets them when its node is promoted, and takes them along to the next primary.
+    pub(super) fn is_for_readers(&self, hosts: &str, own: &str) -> bool {
         let is_at = |it: &Destination| Backend::new(hosts).is_at(Some(&it.node), Some(it.address));
+        let is_local = |it: &Destination| {
+            self.uses_local
+                && it.node == own
+                && Backend::new(hosts).is_only_at(None, Some(it.address))
+        };
         self.nodes.iter().position(is_at).is_some_and(|place| place > 0)
+            && !self.nodes.iter().any(is_local)
     }
 
     /// Whether each database in these `files` of the machine `own` leads directly to standbys.
@@ -185,8 +194,8 @@ mod tests {
                 Placement { following: ["app".to_owned()].into(), ..Placement::default() };
             let all = Destinations {
                 nodes: nodes(&[5432, 5433, 5432], &databases),
-                passive: None,
                 placement,
+                ..Destinations::default()
             };
             assert_eq!(all.kept_port("pg02").is_some(), is_refused, "{option}");
             assert_eq!(all.kept_port("pg03"), None);
@@ -225,8 +234,21 @@ mod tests {
     #[test]
     fn a_pool_for_readers_is_known_however_many_standbys_it_has() {
         let all = Destinations { nodes: nodes(&[5432; 3], ""), ..Destinations::default() };
-        let found = ["pg02,pg03", "10.0.0.2", "10.0.0.1", "other"].map(|it| all.is_for_readers(it));
+        let found =
+            ["pg02,pg03", "10.0.0.2", "10.0.0.1", "other"].map(|it| all.is_for_readers(it, "pg02"));
         assert_eq!(found, [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_pool_at_the_own_standby_gets_writers_if_the_template_has_local_or_primary() {
+        let all = Destinations {
+            nodes: nodes(&[5432; 3], ""),
+            uses_local: true,
+            ..Destinations::default()
+        };
+        let found =
+            ["10.0.0.2", "10.0.0.2,10.0.0.3", "10.0.0.3"].map(|it| all.is_for_readers(it, "pg02"));
+        assert_eq!(found, [false, true, true]);
     }
 
     #[test]

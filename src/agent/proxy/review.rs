@@ -8,7 +8,7 @@ use std::{
 use crate::{
     agent::proxy::{
         Proxy,
-        context::Context,
+        context::{Context, LOCAL_OR_PRIMARY},
         desired::Desired,
         destinations::{Destination, Destinations},
         login_check::AllowedChanges,
@@ -132,7 +132,9 @@ impl Proxy {
                 });
             }
         }
-        let found = Destinations { nodes, passive: self.passive_destination(), placement };
+        let uses_local = self.renderer.uses(LOCAL_OR_PRIMARY);
+        let found =
+            Destinations { nodes, passive: self.passive_destination(), placement, uses_local };
         self.destinations.send_replace(Arc::new(found));
     }
 }
