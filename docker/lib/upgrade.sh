@@ -77,3 +77,13 @@ run_upgrade_block() {
     ! grep -q '^pgcm upgrade' "$block" || sed 's/^Continue.*N] //; s/^/       /' "$work_dir/block.log"
   done
 }
+
+# watch_memory NODE: notes the peak of memory of each pgcm there, for peak_memory_kb.
+# shellcheck disable=SC2016 # the node expands this
+watch_memory() {
+  watched=$1
+  docker exec --detach "$(container "$watched")" sh -c \
+    'while sleep 0.5; do for pid in $(pgrep -x pgcm); do grep VmHWM /proc/$pid/status; done; done > /root/memory'
+}
+
+peak_memory_kb() { in_node "${watched:-$first}" cat /root/memory | awk '$2 > peak { peak = $2 } END { print peak }'; }

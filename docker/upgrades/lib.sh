@@ -62,13 +62,6 @@ SELECT format('CREATE TABLE idle_%s AS SELECT id, repeat(md5(id::text), 30) AS f
 END
 }
 
-# Notes the peak of memory of each pgcm on the machine that runs the commands.
-# shellcheck disable=SC2016 # the node expands this
-watch_memory() {
-  docker exec --detach "$(container "$first")" sh -c \
-    'while sleep 0.5; do for pid in $(pgrep -x pgcm); do grep VmHWM /proc/$pid/status; done; done > /root/memory'
-}
-
 # Does nothing if both clusters replicate already.
 begin_upgrade() {
   local options=(--old-postgres)
@@ -91,7 +84,7 @@ begin_upgrade() {
   in_node "$first" cat "$password" > "$work_dir/password"
   for node in "${nodes[@]}"; do in_node "$node" sh -c "umask 077; cat > $password" < "$work_dir/password"; done
   [ "${MACHINES:-}" != new ] || add_machines
-  watch_memory
+  watch_memory "$first"
   if [ "${MACHINES:-}" = new ]; then prepare_on_new_machines; else follow_upgrade 2; fi
   verify
 }
