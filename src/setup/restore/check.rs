@@ -23,6 +23,8 @@ pub(super) struct Data {
     pub serves: bool,
     /// It is what the first `stop` of this restore has left, and no node has been started since.
     pub is_original: bool,
+    /// It is of the cluster that a major upgrade has given up, which supervise never publishes.
+    pub is_given_up: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,6 +48,10 @@ pub(super) enum Refusal {
         "{} on this node is no restored backup: it has neither backup_label nor recovery.signal. Check that the backup tool has succeeded, and on which node. To make this data the primary's as it is, add --without-backup", .0.display()
     )]
     NoBackup(PathBuf),
+    #[error(
+        "{} has the cluster that a major upgrade has given up, and pgcm keeps clients away from it. Restore a backup of the other cluster, or first follow \"Use a cluster that you have given up\" in docs/guides/upgrade.md", .0.display()
+    )]
+    GivenUp(PathBuf),
     #[error("the restore does not wait for {0}")]
     NotWaiting(String),
 }
@@ -66,6 +72,11 @@ pub(super) fn check(
     }
     match (step, other) {
         (Step::Stop | Step::Start { .. }, Some(other)) => Err(Refusal::OtherPrimary(other)),
+        // A `stop` must still be able to stop a Postgres that was started on such a backup.
+        (Step::Stop, _) if data.is_given_up && progress.waiting.is_empty() => {
+            Err(Refusal::GivenUp(data.path.clone()))
+        }
+        (Step::Start { .. }, _) if data.is_given_up => Err(Refusal::GivenUp(data.path.clone())),
         (Step::Start { .. }, _) if data.serves => Err(Refusal::Serves),
         (Step::Start { .. }, _) if !data.has_cluster => Err(Refusal::NoData(data.path.clone())),
         (Step::Start { needs_backup: true }, _) if !data.is_restored => {
@@ -90,6 +101,7 @@ mod tests {
         let stopped = Data { has_cluster: true, is_original: true, ..Data::default() };
         let serving = Data { serves: true, ..stopped.clone() };
         let restored = Data { is_original: false, is_restored: true, ..stopped.clone() };
+        let given_up = Data { is_given_up: true, ..restored.clone() };
         let forget = |node: &str| Step::Forget(node.to_owned());
         for (step, waiting, primary, data, is_allowed) in [
             (Step::Stop, "", "a", &serving, true),
@@ -100,6 +112,9 @@ mod tests {
             (START, "a b", "", &Data::default(), false),
             (START, "a b", "", &stopped, false),
             (Step::Start { needs_backup: false }, "a b", "", &stopped, true),
+            (Step::Stop, "", "", &given_up, false),
+            (Step::Stop, "a b", "", &given_up, true),
+            (START, "a b", "", &given_up, false),
             // A `stop` was interrupted.
             (START, "a b", "b", &restored, false),
             (START, "a b", "a", &serving, false),

@@ -30,6 +30,7 @@ use crate::{
     model::{
         CLUSTER, ClusterView, RESTORE, format,
         restore::{Begun, KEY},
+        upgrade::Upgrade,
     },
     store::{
         Store,
@@ -77,6 +78,8 @@ pub(crate) struct Plan {
     /// Also those that the manager has forgotten, because they are down.
     nodes: Vec<String>,
     target: Target,
+    /// An earlier `stop` has ended before it had stopped this node, so its time is not that of the stop.
+    stops_anew: bool,
 }
 
 impl Plan {
@@ -92,7 +95,9 @@ impl Plan {
         let (server, progress) = (manager.server(&config).await?, manager.progress(&config).await?);
         let data = server
             .user
-            .during(async { examine(&server, begun.map(|it| it.value), view.as_ref()) })
+            .during(async {
+                examine(&server, begun.map(|it| it.value), view.as_ref(), upgrade.upgrade.as_ref())
+            })
             .await?;
         check(&step, &config.node.name, &progress, &data)?;
         let target = match step {
@@ -115,6 +120,7 @@ impl Plan {
             timeline,
             nodes: Vec::from_iter(nodes),
             target,
+            stops_anew: data.is_original && data.serves,
         })
     }
 
@@ -194,7 +200,7 @@ impl Plan {
 
     async fn stop(&self) -> Result<String, ManagerError> {
         let Self { config, server, progress, .. } = self;
-        if progress.waiting.is_empty() {
+        if progress.waiting.is_empty() || self.stops_anew {
             let begun = format::encode(&Begun {
                 node: config.node.name.clone(),
                 since: clock::now_rfc3339(),
@@ -281,12 +287,17 @@ impl Plan {
 }
 
 /// `begun` is the value of [`KEY`].
-fn examine(server: &Server, begun: Option<String>, view: Option<&ClusterView>) -> Data {
+fn examine(
+    server: &Server,
+    begun: Option<String>,
+    view: Option<&ClusterView>,
+    upgrade: Option<&Upgrade>,
+) -> Data {
     // A backup can be copied over the old data.
     let is_backup =
         ["backup_label", "recovery.signal"].iter().any(|it| server.data.join(it).exists());
     let own = ControlFile::read(&server.data).map(|it| it.system_identifier.to_string());
-    let is_new = view.zip(own).is_some_and(|(view, own)| view.system_identifier != own);
+    let is_new = view.zip(own.as_ref()).is_some_and(|(view, own)| view.system_identifier != *own);
     let mark = files::read(&server.data.join(MARK)).ok();
     Data {
         is_restored: is_backup
@@ -297,5 +308,8 @@ fn examine(server: &Server, begun: Option<String>, view: Option<&ClusterView>) -
         has_cluster: server.version().is_some(),
         serves: server.runs() && !server.is_recovering(),
         is_original: !is_backup && begun.is_some() && mark == begun,
+        is_given_up: upgrade
+            .zip(own)
+            .is_some_and(|(it, own)| it.side_of(&own) == Some(it.active.other())),
     }
 }
