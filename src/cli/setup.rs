@@ -33,6 +33,7 @@ use crate::{
 /// How many application machines may join with the token of `pgcm init`.
 const APPS: u32 = 10;
 const LEAVE: &str = "`pgcm leave`";
+const TAKEN_OVER: &str = "pgcm manages that PgBouncer now.\n";
 
 /// Prints why nothing was changed, and what to paste.
 fn refused(error: impl Into<SetupError>) -> Exit {
@@ -120,22 +121,37 @@ async fn carry_out(work: Work, consent: Consent) -> Result<(Place, String), Exit
         consent,
     )?;
     plan.certify().await.map_err(refused)?;
+    let lock = plan.lock().await.map_err(refused)?;
+    let words = apply(&plan).await;
+    if let Some(lock) = lock {
+        // Otherwise it expires.
+        let _ = lock.release().await;
+    }
+    Ok((plan.place, words?))
+}
+
+/// Returns the last words, or puts the machine back.
+async fn apply(plan: &Plan) -> Result<String, Exit> {
     let applied = tokio::select! {
         biased;
         _ = signalled() => Err(SetupError::Signal),
         applied = plan.apply() => applied,
     };
-    match applied {
-        Ok(joined) => return Ok((plan.place.clone(), last_words(&plan, &joined))),
-        Err(error) => aside(chain(&error)),
-    }
+    let error = match applied {
+        Ok(joined) => return Ok(last_words(plan, &joined)),
+        Err(error) => error,
+    };
     // Before the first change and after the last one, the record is that of the whole machine, which must not leave.
     let is_adding =
         Record::read(&plan.place).is_ok_and(|it| it.is_some_and(|it| it.before.is_some()));
     if plan.only_adds() && !is_adding {
-        aside("nothing is half done; run this command again");
-        return Err(Exit::Refused);
+        // A signal cannot come before the first change.
+        let SetupError::Signal = error else { return Err(refused(error)) };
+        return Ok(format!(
+            "{TAKEN_OVER}HAProxy may still need its change; `pgcm doctor` says so.\n"
+        ));
     }
+    aside(chain(&error));
     let next = if plan.only_adds() { "this command again" } else { LEAVE };
     undo::run(&plan.place, None).await.map_err(|error| unfinished(&error, next))?;
     aside("everything was put back");
@@ -153,7 +169,7 @@ fn unfinished(error: &SetupError, next: &str) -> Exit {
 fn last_words(plan: &Plan, joined: &Joined) -> String {
     let Joined { missing, for_haproxy, haproxy_error, readers_sections } = joined;
     let mut text = if plan.only_adds() {
-        "pgcm manages that PgBouncer now.\n".to_owned()
+        TAKEN_OVER.to_owned()
     } else {
         format!("{} has joined.\n", plan.config.node.name)
     };

@@ -27,7 +27,7 @@ use crate::{
         plan::{Application, Plan, Signer},
         units::LAST_CLIENTS,
     },
-    store::lock::Acquired,
+    store::lock::{Acquired, Lock},
     tls::issue::{self, Validity, Wish},
     wiring,
 };
@@ -73,24 +73,22 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes all changes. After an error, [`undo`](super::undo) puts the machine back.
-    pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
+    /// Takes the failover lock if agents of this machine will restart, which no failover must meet. An undo restarts
+    /// them too.
+    pub(crate) async fn lock(&self) -> Result<Option<Lock>, SetupError> {
         if !self.only_adds() {
-            return self.change().await;
+            return Ok(None);
         }
-        // Its agents restart, which no failover must meet.
         let name = &self.record.machine.name;
         let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm join", "join"));
-        if let Acquired::HeldElsewhere(other) = lock.acquire(super::LOCK_WAIT).await? {
-            return Err(SetupError::Locked(other.holder));
+        match lock.acquire(super::LOCK_WAIT).await? {
+            Acquired::HeldElsewhere(other) => Err(SetupError::Locked(other.holder)),
+            Acquired::Held { .. } => Ok(Some(lock)),
         }
-        let changed = self.change().await;
-        // Otherwise it expires.
-        let _ = lock.release().await;
-        changed
     }
 
-    async fn change(&self) -> Result<Joined, SetupError> {
+    /// Makes all changes. After an error, [`undo`](super::undo) puts the machine back.
+    pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
         let Self { record, place, user, .. } = self;
         record.write(place)?;
         self.loans.iter().try_for_each(|loan| loan.give_to(user))?;
