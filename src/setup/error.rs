@@ -105,6 +105,10 @@ pub enum SetupError {
     NoConsole(PathBuf),
     #[error("pgcm needs to create {}, but that file exists; move it away, or run another PgBouncer if this PgBouncer serves another cluster", .0.display())]
     Exists(PathBuf),
+    #[error(
+        "{} is a copy of a file that pgcm writes; delete its first line, and the copies of *.template and *.pgcm-* next to it", .0.display()
+    )]
+    Copied(PathBuf),
     #[error("pgcm must write to {}, which has other files too; move PgBouncer's files to /etc/pgbouncer", .0.display())]
     SharedDirectory(PathBuf),
     #[error(

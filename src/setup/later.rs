@@ -93,6 +93,12 @@ async fn draft(
     // Then the operator has set up a proxy by hand, and keeps it up to date.
     let is_by_hand = record.machine.agents.contains(&AgentKind::Proxy)
         == config.pgbouncer.admin_sockets.is_empty();
+    if is_by_hand && is_asked_for {
+        streams::aside(format_args!(
+            "pgcm: no PgBouncer is taken over, because pgbouncer.admin-sockets in {} was set by hand; add the PgBouncer there yourself",
+            place.config().display()
+        ));
+    }
     if is_in_doubt || is_by_hand || draft.managed().others().await?.is_empty() {
         return Ok(None);
     }

@@ -9,7 +9,7 @@ use std::{
 use pgcm_system::files;
 
 use crate::{
-    agent::proxy::render::LAST_GOOD,
+    agent::proxy::edits::{is_marked, naming},
     config::Config,
     pgbouncer::files::real,
     setup::{
@@ -30,6 +30,8 @@ pub(in crate::setup) struct Managed {
     pub sockets: Vec<PathBuf>,
     /// The files that it writes.
     files: Vec<PathBuf>,
+    /// How those files begin, and so their copies.
+    marks: Vec<String>,
     /// Then the PgBouncers that the proxy of another cluster has are left out too.
     has_joined: bool,
 }
@@ -38,7 +40,13 @@ impl Managed {
     pub(in crate::setup) fn of(config: &Config) -> Self {
         let sockets = config.pgbouncer.admin_sockets.clone();
         let templates = config.proxy.templates.iter().filter(|_| !sockets.is_empty());
-        Self { files: templates.map(|it| it.target.clone()).collect(), sockets, has_joined: true }
+        let (files, marks) = templates.map(|it| (it.target.clone(), naming(&it.source))).unzip();
+        Self { files, marks, sockets, has_joined: true }
+    }
+
+    /// Whether a file with this `text` is one that the proxy writes, or a copy of it.
+    pub(super) fn has_marked(&self, text: &str) -> bool {
+        self.marks.iter().any(|it| text.starts_with(it))
     }
 
     /// The other PgBouncers of this machine.
@@ -46,7 +54,8 @@ impl Managed {
         let is_foreign = |file: &Path| {
             self.has_joined
                 && self.files.iter().all(|it| it != file)
-                && files::beside(file, LAST_GOOD).exists()
+                && files::read_commented(file)
+                    .is_ok_and(|it| is_marked(&it) && !self.has_marked(&it))
         };
         let mut all = processes().await?;
         all.retain(|process| self.sockets.iter().all(|it| real(it) != real(&process.socket)));
