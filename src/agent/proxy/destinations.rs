@@ -274,6 +274,7 @@ mod tests {
             nodes: nodes(&[5432, 5432], databases),
             passive: nodes(&[5433], databases).pop(),
             placement: Placement { following: ["app".to_owned()].into(), ..Placement::default() },
+            ..Destinations::default()
         };
         assert!(all.kept_port(PASSIVE_TARGET).is_some());
         let found = all.fenced("app01").expect("a finding");
