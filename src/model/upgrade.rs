@@ -258,6 +258,11 @@ impl Upgrade {
         [Side::Old, Side::New].into_iter().find(is_it)
     }
 
+    /// Whether this is the one of its two clusters that clients do not use.
+    pub fn has_passive(&self, system_identifier: &str) -> bool {
+        self.side_of(system_identifier) == Some(self.active.other())
+    }
+
     pub fn names(&self) -> Vec<&str> {
         self.databases.iter().map(|it| &*it.name).collect()
     }

@@ -58,9 +58,7 @@ impl Stored {
         let upgrade: Option<Upgrade> = snapshot.parsed(STATE);
         // That of an earlier upgrade may be left.
         let is_other = |view: &ClusterView| {
-            let side =
-                |it: &Upgrade| it.side_of(&view.system_identifier) == Some(it.active.other());
-            upgrade.as_ref().is_some_and(side)
+            upgrade.as_ref().is_some_and(|it| it.has_passive(&view.system_identifier))
         };
         Self {
             intent: snapshot.parsed(INTENT),

@@ -308,8 +308,6 @@ fn examine(
         has_cluster: server.version().is_some(),
         serves: server.runs() && !server.is_recovering(),
         is_original: !is_backup && begun.is_some() && mark == begun,
-        is_given_up: upgrade
-            .zip(own)
-            .is_some_and(|(it, own)| it.side_of(&own) == Some(it.active.other())),
+        is_given_up: upgrade.zip(own).is_some_and(|(it, own)| it.has_passive(&own)),
     }
 }
