@@ -9,6 +9,10 @@ declare -A load_counts load_rows
 # shellcheck disable=SC2016 # the node expands this
 newest_pgbench='"$(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1)"'
 
+# Prints pgbench's option for prepared statements, except on Debian 12: its PgBouncer has none in transaction pools.
+# shellcheck disable=SC2154 # each script sets $debian
+best_protocol() { if [ "$debian" = bookworm ]; then echo --protocol=extended; else echo --protocol=prepared; fi; }
+
 # start_load NAME URL TABLE SCRIPT OPTION…: repeats the SCRIPT until `end_load`. Without one it runs pgbench's own
 # transaction, on new tables: then TABLE is pgbench_history. Clients that only read have an empty TABLE.
 start_load() {
