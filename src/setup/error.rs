@@ -106,7 +106,7 @@ pub enum SetupError {
     #[error("pgcm needs to create {}, but that file exists; move it away, or run another PgBouncer if this PgBouncer serves another cluster", .0.display())]
     Exists(PathBuf),
     #[error(
-        "{} is a copy of a file that pgcm writes; delete its first line, and the copies of *.template and *.pgcm-* next to it", .0.display()
+        "{} is a copy of a file that pgcm writes, unless the proxy of another cluster writes it; for a copy, delete its first line, and any *.template and *.pgcm-* next to it", .0.display()
     )]
     Copied(PathBuf),
     #[error("pgcm must write to {}, which has other files too; move PgBouncer's files to /etc/pgbouncer", .0.display())]

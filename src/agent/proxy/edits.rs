@@ -33,12 +33,12 @@ fn checksum(text: &str) -> String {
 
 /// The `text` below a line that names its `template`. That line has a checksum, which shows an edit also after a restart.
 pub(super) fn marked(template: &Path, text: &str) -> String {
-    format!("{} so better edit that. [{}]\n{text}", naming(template), checksum(text))
-}
-
-/// How a file begins that pgcm has written from this `template`.
-pub fn naming(template: &Path) -> String {
-    format!("{BEGIN} from {},", one_line(&template.display().to_string()))
+    let template = template.display().to_string();
+    format!(
+        "{BEGIN} from {}, so better edit that. [{}]\n{text}",
+        one_line(&template),
+        checksum(text)
+    )
 }
 
 /// Whether pgcm has written this line, or the file that begins with it.

@@ -163,7 +163,7 @@ pub(super) async fn find(
             ports.into_iter().any(|port| map.fronts.iter().any(|it| it.pooler == Some(port)));
         let read = pooler.user.during(async { files::read_commented(&file) });
         let text = read.await.map_err(MachineError::Switch)??;
-        if managed.has_marked(&text) {
+        if managed.is_copy(&file, &text) {
             return Err(SetupError::Copied(file));
         }
         pooler.files.push(Adopted::new(file, text, &edits));

@@ -3,13 +3,11 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-use pgcm_system::files;
-
 use crate::{
-    agent::proxy::edits::{is_marked, naming},
+    agent::proxy::edits::is_marked,
     config::Config,
     pgbouncer::files::real,
     setup::{
@@ -21,6 +19,7 @@ use crate::{
             routes::Map,
             server,
         },
+        record::Record,
     },
 };
 
@@ -30,8 +29,6 @@ pub(in crate::setup) struct Managed {
     pub sockets: Vec<PathBuf>,
     /// The files that it writes.
     files: Vec<PathBuf>,
-    /// How those files begin, and so their copies.
-    marks: Vec<String>,
     /// Then the PgBouncers that the proxy of another cluster has are left out too.
     has_joined: bool,
 }
@@ -40,26 +37,23 @@ impl Managed {
     pub(in crate::setup) fn of(config: &Config) -> Self {
         let sockets = config.pgbouncer.admin_sockets.clone();
         let templates = config.proxy.templates.iter().filter(|_| !sockets.is_empty());
-        let (files, marks) = templates.map(|it| (it.target.clone(), naming(&it.source))).unzip();
-        Self { files, marks, sockets, has_joined: true }
+        Self { files: templates.map(|it| it.target.clone()).collect(), sockets, has_joined: true }
     }
 
-    /// Whether a file with this `text` is one that the proxy writes, or a copy of it.
-    pub(super) fn has_marked(&self, text: &str) -> bool {
-        self.marks.iter().any(|it| text.starts_with(it))
+    /// Whether the `file` of one of the [others](Self::others), with this `text`, is a copy of one that pgcm writes.
+    pub(super) fn is_copy(&self, file: &PathBuf, text: &str) -> bool {
+        self.has_joined && is_marked(text) && !self.files.contains(file)
     }
 
     /// The other PgBouncers of this machine.
     pub(in crate::setup) async fn others(&self) -> Result<Vec<Process>, SetupError> {
-        let is_foreign = |file: &Path| {
-            self.has_joined
-                && self.files.iter().all(|it| it != file)
-                && files::read_commented(file)
-                    .is_ok_and(|it| is_marked(&it) && !self.has_marked(&it))
-        };
+        // Only the records tell a file of another cluster from a copy of it.
+        let records = if self.has_joined { Record::all()? } else { Vec::new() };
+        let adopted = records.iter().flat_map(|(_, it)| &it.adopted).map(|it| &it.target);
+        let foreign = Vec::from_iter(adopted.filter(|it| !self.files.contains(it)));
         let mut all = processes().await?;
         all.retain(|process| self.sockets.iter().all(|it| real(it) != real(&process.socket)));
-        all.retain(|process| !process.files.entries().iter().any(|it| is_foreign(it.file)));
+        all.retain(|process| !foreign.iter().any(|it| process.files.contains(it)));
         Ok(all)
     }
 }
