@@ -33,7 +33,6 @@ use crate::{
 /// How many application machines may join with the token of `pgcm init`.
 const APPS: u32 = 10;
 const LEAVE: &str = "`pgcm leave`";
-const TAKEN_OVER: &str = "pgcm manages that PgBouncer now.\n";
 
 /// Prints why nothing was changed, and what to paste.
 fn refused(error: impl Into<SetupError>) -> Exit {
@@ -138,18 +137,14 @@ async fn apply(plan: &Plan) -> Result<String, Exit> {
         applied = plan.apply() => applied,
     };
     let error = match applied {
-        Ok(joined) => return Ok(last_words(plan, &joined)),
+        Ok(missing) => return Ok(last_words(plan, &plan.conclude(missing).await)),
         Err(error) => error,
     };
-    // Before the first change and after the last one, the record is that of the whole machine, which must not leave.
+    // Before the first change, the record is that of the whole machine, which must not leave.
     let is_adding =
         Record::read(&plan.place).is_ok_and(|it| it.is_some_and(|it| it.before.is_some()));
     if plan.only_adds() && !is_adding {
-        // A signal cannot come before the first change.
-        let SetupError::Signal = error else { return Err(refused(error)) };
-        return Ok(format!(
-            "{TAKEN_OVER}HAProxy may still need its change; `pgcm doctor` says so.\n"
-        ));
+        return Err(refused(error));
     }
     aside(chain(&error));
     let next = if plan.only_adds() { "this command again" } else { LEAVE };
@@ -169,7 +164,7 @@ fn unfinished(error: &SetupError, next: &str) -> Exit {
 fn last_words(plan: &Plan, joined: &Joined) -> String {
     let Joined { missing, for_haproxy, haproxy_error, readers_sections } = joined;
     let mut text = if plan.only_adds() {
-        TAKEN_OVER.to_owned()
+        "pgcm manages that PgBouncer now.\n".to_owned()
     } else {
         format!("{} has joined.\n", plan.config.node.name)
     };

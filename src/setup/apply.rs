@@ -87,8 +87,9 @@ impl Plan {
         }
     }
 
-    /// Makes all changes. After an error, [`undo`](super::undo) puts the machine back.
-    pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
+    /// Makes all changes but HAProxy's, and returns the nodes that have yet to join. After an error,
+    /// [`undo`](super::undo) puts the machine back.
+    pub(crate) async fn apply(&self) -> Result<Vec<String>, SetupError> {
         let Self { record, place, user, .. } = self;
         record.write(place)?;
         self.loans.iter().try_for_each(|loan| loan.give_to(user))?;
@@ -124,6 +125,12 @@ impl Plan {
         record.completed().write(place)?;
         // It has no use without its certificate.
         let _ = files::remove(&spare_key(&record.pin));
+        Ok(missing)
+    }
+
+    /// Changes HAProxy, after the machine has joined. If this were cancelled, HAProxy's file could have a change that
+    /// HAProxy has not loaded, and nothing would show that.
+    pub(crate) async fn conclude(&self, missing: Vec<String>) -> Joined {
         // Nodes that join at the same time do not know which of them is the last.
         let consoles = wiring::consoles(&self.config);
         let sections = haproxy::of_cluster(load_balancer::sections(&consoles), &[]).await;
@@ -136,7 +143,7 @@ impl Plan {
         let is_open =
             |it: &Section| !it.is_rerouted && self.nodes.iter().any(|node| it.has_ports_of(node));
         let readers_sections = readers.into_iter().filter(is_open).map(|it| it.name).collect();
-        Ok(Joined { missing, for_haproxy, haproxy_error, readers_sections })
+        Joined { missing, for_haproxy, haproxy_error, readers_sections }
     }
 
     /// Waits until the agents are registered, and PgBouncer follows the primary, if that is published.
