@@ -212,15 +212,26 @@ impl Leaver {
         Ok(())
     }
 
-    /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
-    pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
+    /// Does the `work` with the failover lock. It learns whether the store has answered.
+    async fn locked<T>(
+        &self,
+        work: impl AsyncFnOnce(Result<(), SetupError>) -> Result<T, SetupError>,
+    ) -> Result<T, SetupError> {
         let name = &self.record.machine.name;
         let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm leave", "leave"));
         let is_locked = match lock.acquire(super::LOCK_WAIT).await {
             Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
-            acquired => acquired.map(drop),
+            acquired => acquired.map(drop).map_err(SetupError::from),
         };
-        let left = async {
+        let done = work(is_locked).await;
+        // Otherwise it expires.
+        let _ = lock.release().await;
+        done
+    }
+
+    /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
+    pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
+        let left = self.locked(async |is_locked| {
             // The primary may have moved since the operator saw the plan.
             self.until_settled().await;
             let departure = self.plan().await?;
@@ -231,10 +242,8 @@ impl Leaver {
             departure.haproxy.apply().await?;
             departure.record.write(&self.place)?;
             undo::run(&self.place, departure.last_clients.as_ref()).await.map(|()| departure)
-        };
+        });
         let left = left.await;
-        // Otherwise it expires.
-        let _ = lock.release().await;
         let _ = self.store.remove_if_empty().await;
         left
     }
@@ -244,10 +253,15 @@ impl Leaver {
 pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupError> {
     let follows = |it: &Adopted| files::read(&it.target).is_ok_and(|text| is_marked(&text));
     if record.adopted.iter().any(follows) {
-        Leaver::new(place.clone(), false).await?.leave().await.map(drop)
-    } else {
-        undo::run(place, None).await
+        return Leaver::new(place.clone(), false).await?.leave().await.map(drop);
     }
+    // The agents restart, which no failover must meet. Clients need them also while the store is down.
+    if record.before.is_some()
+        && let Ok(leaver) = Leaver::new(place.clone(), false).await
+    {
+        return leaver.locked(async |_| undo::run(place, None).await).await;
+    }
+    undo::run(place, None).await
 }
 
 /// Fails unless the machine `name` has joined, and no agent of it runs.
