@@ -49,7 +49,7 @@ pub(super) enum Refusal {
     )]
     NoBackup(PathBuf),
     #[error(
-        "{} has the cluster that a major upgrade has given up, and pgcm keeps clients away from it. Restore a backup of the other cluster, or first follow \"Use a cluster that you have given up\" in docs/guides/upgrade.md", .0.display()
+        "{} has the cluster that a major upgrade has given up, and pgcm keeps clients away from it. Restore on the nodes and from a backup of the cluster that clients use. If you want this cluster instead, first follow \"Use a cluster that you have given up\" in docs/guides/upgrade.md", .0.display()
     )]
     GivenUp(PathBuf),
     #[error("the restore does not wait for {0}")]

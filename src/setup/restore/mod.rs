@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// The first `stop` writes the same text to [`KEY`] and to this file in the data directory. `start` deletes the key. So
-/// while both agree, that data is still the newest of the cluster.
+/// while the file has the value of the key, that data is still the newest of the cluster.
 const MARK: &str = "pgcm-before-restore";
 /// The text of [`MARK`] from the end of the recovery until the start. Nothing else then shows that the data is a backup.
 const RECOVERED: &str = "recovered\n";
@@ -205,7 +205,12 @@ impl Plan {
                 node: config.node.name.clone(),
                 since: clock::now_rfc3339(),
             });
-            let mark = async { files::replace(&server.data.join(MARK), &begun, Owner::Writer) };
+            let mark = async {
+                let file = server.data.join(MARK);
+                // The store has the earlier value until it has taken the new one, which may fail.
+                let earlier = files::read(&file).ok().filter(|_| self.stops_anew);
+                files::replace(&file, earlier.unwrap_or_default() + &begun, Owner::Writer)
+            };
             // The data may be lost, or its disk full.
             if let Err(error) = server.user.during(mark).await? {
                 streams::aside(format_args!(
@@ -307,7 +312,7 @@ fn examine(
         path: server.data.clone(),
         has_cluster: server.version().is_some(),
         serves: server.runs() && !server.is_recovering(),
-        is_original: !is_backup && begun.is_some() && mark == begun,
+        is_original: !is_backup && mark.zip(begun).is_some_and(|(mark, it)| mark.contains(&it)),
         is_given_up: upgrade.zip(own).is_some_and(|(it, own)| it.has_passive(&own)),
     }
 }
