@@ -179,8 +179,9 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     let frozen = Frozen::on_the_primary(&cluster).await;
     kill_failover(&cluster, "", cluster.fails_over_at("migrate")).await;
     drop(frozen);
+    // The move ends without its coordinator, so the proxies need not wait for the expiry.
     for machine in MACHINES {
-        cluster.first_logged(machine, "pause.expire", since).await;
+        cluster.first_logged(machine, "pause.abandoned", since).await;
     }
     load.flows().await;
     let seen = load.stop_without_errors("killed while migrating").await;
