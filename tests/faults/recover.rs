@@ -7,12 +7,12 @@ use std::{
 };
 
 use pgcm_testing::hang_limit;
-use serde_json::Value;
 
 use crate::{
     docker::{
         cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni},
-        pods::{has_pods, on_node},
+        patroni::names_successor,
+        pods::has_pods,
         state::retry,
     },
     inject,
@@ -74,19 +74,13 @@ pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<S
 
 /// What Patroni itself lacks: three members on one timeline, of which it would promote a standby.
 async fn patroni_misses(cluster: &Cluster) -> Option<String> {
-    let ask = ["curl", "-sSf", "localhost:8008/cluster"];
-    let said = match has_pods() {
-        true => on_node("curl -sSf --max-time 10 $(pod address pg01):8008/cluster").await,
-        false => cluster.exec_within("pg01", &ask, COMMAND).await,
-    };
-    let view: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
-    let members = view["members"].as_array().cloned().unwrap_or_default();
-    let with = |role: &str| members.iter().filter(|member| member["role"] == role).count();
-    let is_whole = members.len() == NODES.len()
-        && members.iter().all(|member| member["timeline"] == members[0]["timeline"])
-        && with("leader") == 1
-        && (with("sync_standby") == 1 || with("quorum_standby") == 2);
-    (!is_whole).then(|| format!("Patroni: {}", said.text()))
+    let members = cluster.patroni_members().await;
+    let is_whole = members.as_ref().is_ok_and(|members| {
+        members.len() == NODES.len()
+            && members.iter().all(|member| member["timeline"] == members[0]["timeline"])
+            && names_successor(members)
+    });
+    (!is_whole).then(|| format!("Patroni: {members:?}"))
 }
 
 /// Saves the logs of every node for the last minutes.

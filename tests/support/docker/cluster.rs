@@ -83,6 +83,9 @@ impl Cluster {
             cluster.start(machine).await;
         }
         cluster.becomes_whole().await;
+        if has_patroni() {
+            cluster.patroni_has_successor().await;
+        }
         cluster
     }
 

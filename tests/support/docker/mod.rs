@@ -6,6 +6,7 @@ mod data;
 pub(crate) mod fuse;
 pub(crate) mod held;
 pub(crate) mod load;
+pub(crate) mod patroni;
 pub(crate) mod pods;
 pub(crate) mod sessions;
 pub(crate) mod state;
