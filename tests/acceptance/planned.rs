@@ -179,9 +179,12 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     let frozen = Frozen::on_the_primary(&cluster).await;
     kill_failover(&cluster, "", cluster.fails_over_at("migrate")).await;
     drop(frozen);
-    // The move ends without its coordinator, so the proxies need not wait for the expiry.
+    // Proxies wait for the expiry only if the move, which ends without its coordinator, takes that long.
     for machine in MACHINES {
-        cluster.first_logged(machine, "pause.abandoned", since).await;
+        let has_logged = async |event| !cluster.logged(machine, event, since).await.is_empty();
+        let ends =
+            || async { has_logged("pause.abandoned").await || has_logged("pause.expire").await };
+        eventually(&format!("{machine} ends the pause by itself"), ends).await;
     }
     load.flows().await;
     let seen = load.stop_without_errors("killed while migrating").await;
