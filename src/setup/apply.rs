@@ -10,7 +10,6 @@ use pgcm_system::{
 };
 
 use crate::{
-    agent::proxy::edits::is_marked,
     checks::load_balancer,
     haproxy::{self, Section, change::ChangeError},
     machine::{
@@ -160,12 +159,7 @@ impl Plan {
             self.until(AgentKind::Supervise, "the primary was not published", is_published).await?;
         }
         if self.store.get(MASTER).await?.is_some() {
-            let is_written = async || {
-                self.record
-                    .adopted
-                    .iter()
-                    .all(|it| files::read(&it.target).is_ok_and(|it| is_marked(&it)))
-            };
+            let is_written = async || self.record.written().count() == self.record.adopted.len();
             self.until(AgentKind::Proxy, "PgBouncer's files were not written", is_written).await?;
         }
         Ok(())

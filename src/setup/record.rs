@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use pgcm_system::files;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    agent::proxy::edits::is_marked,
     config::source::sha256,
     machine::{MachineError, changes::Changes, place::Place, record},
     model::{Machine, invitation::Front},
@@ -81,6 +83,12 @@ impl Record {
             |it: &Adopted| Adopted { system_identifier: system_identifier.clone(), ..it.clone() };
         all.adopted.extend(self.adopted.iter().map(own));
         all
+    }
+
+    /// Those adopted files of PgBouncer that are now the work of a proxy.
+    pub(super) fn written(&self) -> impl Iterator<Item = &PathBuf> {
+        let targets = self.adopted.iter().map(|it| &it.target);
+        targets.filter(|it| files::read_commented(it).is_ok_and(|text| is_marked(&text)))
     }
 
     /// The units of its agents.

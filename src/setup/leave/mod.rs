@@ -9,7 +9,7 @@ use std::sync::Arc;
 use pgcm_system::{error::chain, files, user::Identity};
 
 use crate::{
-    agent::proxy::{edits::is_marked, route::Route, writers::Writers},
+    agent::proxy::{route::Route, writers::Writers},
     checks::load_balancer,
     config::{Config, load, source::sha256},
     haproxy::{self, change::Change},
@@ -18,7 +18,7 @@ use crate::{
         error::SetupError,
         leave::last_clients::LastClients,
         node,
-        pooler::{edit::Adopted, file_check},
+        pooler::file_check,
         record::Record,
         store_access, undo,
         units::{self, HAND_OVER},
@@ -218,7 +218,11 @@ impl Leaver {
         work: impl AsyncFnOnce(Result<(), SetupError>) -> Result<T, SetupError>,
     ) -> Result<T, SetupError> {
         let name = &self.record.machine.name;
-        let lock = super::failover_lock(&self.store, &self.config, name, ("pgcm leave", "leave"));
+        let purpose = match self.record.before {
+            Some(_) => ("pgcm join", "join"),
+            None => ("pgcm leave", "leave"),
+        };
+        let lock = super::failover_lock(&self.store, &self.config, name, purpose);
         let is_locked = match lock.acquire(super::LOCK_WAIT).await {
             Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
             acquired => acquired.map(drop).map_err(SetupError::from),
@@ -251,8 +255,7 @@ impl Leaver {
 
 /// Undoes the rest of a command that has not ended. If PgBouncer follows the primary, that may have moved since.
 pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupError> {
-    let follows = |it: &Adopted| files::read(&it.target).is_ok_and(|text| is_marked(&text));
-    if record.adopted.iter().any(follows) {
+    if record.written().next().is_some() {
         return Leaver::new(place.clone(), false).await?.leave().await.map(drop);
     }
     // The agents restart, which no failover must meet. Clients need them also while the store is down.

@@ -49,8 +49,8 @@ impl Managed {
     pub(in crate::setup) async fn others(&self) -> Result<Vec<Process>, SetupError> {
         // Only the records tell a file of another cluster from a copy of it.
         let records = if self.has_joined { Record::all()? } else { Vec::new() };
-        let adopted = records.iter().flat_map(|(_, it)| &it.adopted).map(|it| &it.target);
-        let foreign = Vec::from_iter(adopted.filter(|it| !self.files.contains(it)));
+        let written = records.iter().flat_map(|(_, it)| it.written());
+        let foreign = Vec::from_iter(written.filter(|it| !self.files.contains(it)));
         let mut all = processes().await?;
         all.retain(|process| self.sockets.iter().all(|it| real(it) != real(&process.socket)));
         all.retain(|process| !foreign.iter().any(|it| process.files.contains(it)));
