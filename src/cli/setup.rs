@@ -53,7 +53,10 @@ async fn alone(consent: Consent, command: impl Future<Output = CommandResult>) -
             return Err(Exit::Refused);
         }
         aside("an earlier command has not ended; undoing the rest");
-        finish(place, record).await.or_complain(Exit::ManualAction)?;
+        finish(place, record).await.map_err(|error| match error {
+            SetupError::Locked(_) => refused(error),
+            _ => complain(&error, Exit::ManualAction),
+        })?;
     }
     command.await
 }
