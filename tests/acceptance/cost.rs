@@ -40,3 +40,13 @@ async fn a_quiet_primary_is_monitored_and_the_cost_is_measured() {
     assert!(!agent.is_zero(), "no monitor has run in {QUIET:?}");
     goal("CPU time of a monitor of a quiet primary", agent, Duration::from_millis(30));
 }
+
+/// Such a process would start while clients wait. pgcm's agent wakes supervise by itself.
+#[tokio::test]
+async fn the_alert_starts_no_process_for_the_events_of_resources() {
+    let cluster = Cluster::whole().await;
+    let query = "cibadmin --query --xpath \"//alert[@id='pgcm']/select\"";
+    let selected = cluster.shell("pg01", query).await;
+    let events = ["select_nodes", "select_fencing", "select_resources"];
+    assert_eq!(events.map(|it| selected.contains(it)), [true, true, false], "{selected}");
+}

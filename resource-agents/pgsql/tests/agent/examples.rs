@@ -50,8 +50,7 @@ fn new_cib(cluster: &Cluster, name: &str) -> PathBuf {
     path
 }
 
-/// Asserts that the promotable clone has all of its options, and the primitive none of them. The alert must not start a
-/// process for each event of a resource.
+/// Asserts that the promotable clone has all of its options, and the primitive none of them.
 #[track_caller]
 fn is_complete(cib: &Path) {
     let found = |xpath: &str| {
@@ -76,8 +75,6 @@ fn is_complete(cib: &Path) {
         assert!(found(&format!("//primitive[@id='fence-{node}']")), "{node} has a fencing device");
         assert!(found(&format!("//rsc_location[@rsc='fence-{node}']")), "{node} fences itself");
     }
-    assert!(found("//alert/select/select_nodes") && found("//alert/select/select_fencing"));
-    assert!(!found("//alert/select/select_resources"));
     run_program("crm_verify", &["--xml-file", &text(cib)]);
 }
 
