@@ -130,11 +130,12 @@ async fn is_used(
     answers.iter().flatten().any(|activity| uses(activity, node, address))
 }
 
-/// Whether a database or a server connection in `activity` leads to `node`.
+/// Whether the next reader, a database with clients or a server connection in `activity` leads to `node`.
 fn uses(activity: &pb::ActivityResponse, node: &str, address: Option<IpAddr>) -> bool {
     let hosts = activity.databases.iter().map(|it| &it.host);
     let mut all = hosts.chain(activity.uses.iter().map(|it| &it.server));
-    all.any(|hosts| Backend::new(hosts).is_at(Some(node), address))
+    activity.readers.iter().any(|it| it == node)
+        || all.any(|hosts| Backend::new(hosts).is_at(Some(node), address))
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
         waiting: convert::all(waiting),
         databases: databases.into_values().collect(),
         patience_ms: session.wait_limit().await?.map(millis),
-        transactions: Vec::new(),
         servers: pools.iter().map(|it| it.busy_servers + it.idle_servers + it.logins).sum(),
+        ..pb::ActivityResponse::default()
     })
 }

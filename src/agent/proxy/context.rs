@@ -1,6 +1,6 @@
 //! What a template knows about the cluster, now and after each node became the primary.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use pgcm_postgres::standby::{self, Standby};
 use serde::Serialize;
@@ -100,6 +100,11 @@ impl Context {
     /// Whether clients may read from a standby.
     pub fn has_readers(&self) -> bool {
         !self.readers.is_empty()
+    }
+
+    /// The names of the standbys that clients may read from.
+    pub(super) fn reader_names(&self) -> BTreeSet<String> {
+        self.readers.iter().map(|it| it.name.clone()).collect()
     }
 
     /// This context without the readers whose address `is_left_out`.

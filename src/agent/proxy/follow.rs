@@ -71,6 +71,11 @@ impl Follower {
         result.unwrap_or(Err(FollowError::Late { address, limit, seen }))
     }
 
+    /// See [`ProxyState::readers`].
+    pub fn readers(&self) -> Vec<String> {
+        self.state.borrow().readers.iter().cloned().collect()
+    }
+
     /// Returns what is wrong if PgBouncer does not follow `address`. The render loop has just asked PgBouncer.
     fn look(state: &ProxyState, cluster: &str, address: IpAddr) -> Option<String> {
         let wrong = match state.address {

@@ -36,7 +36,7 @@ pub mod witness;
 pub mod writers;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -109,6 +109,8 @@ pub struct Proxy {
     followed: Followed,
     routing: Routing,
     silent_readers: SilentReaders,
+    /// The `readers` that PgBouncer's files were last rendered for.
+    rendered_readers: BTreeSet<String>,
     /// The other cluster of a major upgrade that has not ended.
     passive: Option<ClusterView>,
     now: ProxyState,
@@ -134,6 +136,7 @@ impl Proxy {
             followed: Followed::default(),
             routing: Routing::default(),
             silent_readers: SilentReaders::default(),
+            rendered_readers: BTreeSet::new(),
             passive: None,
             now: ProxyState::default(),
             state: watch::Sender::default(),
@@ -329,8 +332,12 @@ impl Proxy {
         let cluster = wanted.view.as_ref().map(|it| &it.system_identifier);
         let other = cluster.filter(|it| **it != self.now.cluster);
         let is_same = other.is_none() || self.now.cluster.is_empty();
-        if let Some(other) = other.filter(|_| needed.iter().all(|it| !errors.contains_key(it))) {
-            self.now.cluster.clone_from(other);
+        if needed.iter().all(|it| !errors.contains_key(it)) {
+            if let Some(other) = other {
+                self.now.cluster.clone_from(other);
+            }
+            self.rendered_readers =
+                if self.renderer.uses(READERS) { context.reader_names() } else { BTreeSet::new() };
         }
         let change = match before {
             _ if changed.is_disjoint(needed) => Change::Nothing,

@@ -40,6 +40,10 @@ impl Proxy {
             files.into_keys().filter(|first| !untested(first)).collect();
         let answers = reload::follow(&mut self.processes, expected, change).await;
         self.now.address = self.address();
+        if !self.processes.iter().any(Process::has_older_files) {
+            self.now.readers.clear();
+        }
+        self.now.readers.extend(self.rendered_readers.iter().cloned());
         self.now.reloads = self.processes.iter().map(Process::reloads).sum();
         // Until PgBouncer's files are tested, its answer to a RELOAD proves nothing.
         let is_tested =

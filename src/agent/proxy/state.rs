@@ -48,6 +48,9 @@ pub struct ProxyState {
     pub cluster: String,
     /// Every PgBouncer process followed the files when last checked.
     pub proven: bool,
+    /// The standbys to which a PgBouncer may send readers: those in the files, and those in earlier files until each
+    /// PgBouncer that runs has loaded the new ones. Empty if no template has `readers`.
+    pub readers: BTreeSet<String>,
     /// Why etcd cannot be read. This and the next fields hold one current problem each; `None` if there is none.
     pub etcd: Option<String>,
     pub value: Option<String>,

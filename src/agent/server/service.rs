@@ -198,12 +198,16 @@ impl pb::agent_server::Agent for Api {
     async fn activity(&self, _: Request<pb::ActivityRequest>) -> Answer<pb::ActivityResponse> {
         // The proxy of its machine answers for the PgBouncers too. The caller takes only one of the two answers.
         let (pauser, mover) = (self.parts.pauser.clone(), self.parts.mover.clone());
+        let follower = self.parts.follower.clone();
         let look = async move {
+            // Before the connections, so that no query can begin unseen on a standby that is missing here.
+            let readers = follower.map(|it| it.readers()).unwrap_or_default();
             let pooled = OptionFuture::from(pauser.as_ref().map(|it| it.activity()));
             let open = OptionFuture::from(mover.as_ref().map(|it| it.transactions()));
             let (pooled, open) = tokio::join!(pooled, open);
             pb::ActivityResponse {
                 transactions: all(open.unwrap_or_default()),
+                readers,
                 ..pooled.unwrap_or_default()
             }
         };

@@ -1,6 +1,13 @@
 //! The shipped pool for clients that only read.
 
-use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
+use pgcm::{
+    model::{
+        AGENTS,
+        cluster::{CLUSTER, ClusterView, Primary},
+    },
+    operation::leaving::Leaving,
+    rpc::PeerOptions,
+};
 use pgcm_postgres::standby::Standby;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -8,7 +15,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::support::{silence::silence, stage::standby};
+use crate::support::{certificates, daemon::start_proxy, silence::silence, stage::standby};
 
 /// Publishes a cluster with the primary [`ONE`] and two standbys, of which `readers` are fit for reading.
 async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) {
@@ -35,13 +42,14 @@ pub(super) async fn publish_standbys(
     put(etcd, CLUSTER, &serde_json::to_string(&view).unwrap()).await;
 }
 
-async fn reads_from(world: &World, expected: &str) {
-    eventually(expected, async || {
-        let shown = world.pgbouncer.databases().await;
-        let pool = shown.into_iter().find(|database| database.name == "app_ro");
-        equal(pool.and_then(|pool| pool.host).unwrap_or_default(), expected)
-    })
-    .await;
+async fn hosts_for_readers(pgbouncer: &Pgbouncer) -> String {
+    let shown = pgbouncer.databases().await;
+    let pool = shown.into_iter().find(|database| database.name == "app_ro");
+    pool.and_then(|pool| pool.host).unwrap_or_default()
+}
+
+async fn reads_from(pgbouncer: &Pgbouncer, expected: &str) {
+    eventually(expected, async || equal(hosts_for_readers(pgbouncer).await, expected)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +65,7 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
         (&["pg02"], "127.0.0.12"),
     ] {
         publish_readers(&world.etcd, readers, 0).await;
-        reads_from(&world, expected).await;
+        reads_from(&world.pgbouncer, expected).await;
         assert_eq!(world.host().await, ONE);
         world.until("it is proven", |state| state.proven).await;
         let reloads = world.reload_count();
@@ -101,7 +109,7 @@ async fn a_login_to_a_hanging_standby_is_made_elsewhere() {
     forward(TcpListener::bind((ONE, postgres.port)).await.unwrap(), postgres.port);
     let _hangs = TcpListener::bind((TWO, postgres.port)).await.unwrap();
     publish_readers(&world.etcd, &["pg02"], 0).await;
-    reads_from(&world, TWO).await;
+    reads_from(&world.pgbouncer, TWO).await;
     ends("the reader is served", connect(world.pgbouncer.port, "app_ro")).await.unwrap();
 }
 
@@ -110,7 +118,7 @@ async fn a_login_to_a_hanging_primary_is_made_at_the_next_one_although_nobody_wa
     let postgres = start_postgres().await;
     let world = patient_world("{{ host }}", postgres.port).await;
     let hangs = TcpListener::bind((ONE, postgres.port)).await.unwrap();
-    reads_from(&world, ONE).await;
+    reads_from(&world.pgbouncer, ONE).await;
     let client = tokio::spawn(connect(world.pgbouncer.port, "app_ro"));
     let _login = ends("PgBouncer logs in", hangs.accept()).await.unwrap();
     put(&world.etcd, "/master", "127.0.0.1").await;
@@ -122,9 +130,9 @@ async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_
     let postgres = start_postgres().await;
     let (port, world) = (postgres.port, patient_world(READERS, postgres.port).await);
     let (primary, (standby, _queued)) = (silence(ONE, port).await, silence(TWO, port).await);
-    reads_from(&world, "127.0.0.1").await;
+    reads_from(&world.pgbouncer, "127.0.0.1").await;
     publish_readers(&world.etcd, &["pg02"], 0).await;
-    reads_from(&world, TWO).await;
+    reads_from(&world.pgbouncer, TWO).await;
     let client = tokio::spawn(connect(world.pgbouncer.port, "app_ro"));
     // Waiting for something not to happen.
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -132,27 +140,33 @@ async fn a_silent_standby_has_no_readers_until_it_answers_unless_the_primary_is_
     drop(primary);
     ends("the reader is served elsewhere", client).await.unwrap().unwrap();
     forward(standby, port);
-    reads_from(&world, TWO).await;
+    reads_from(&world.pgbouncer, TWO).await;
 }
 
-/// A proxy whose PgBouncer is in a TLS handshake until the stream is dropped.
-async fn world_in_handshake() -> (World, TcpStream) {
-    let (world, server) = (world(POLL).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+/// A template with a pool for readers, and with the database `other`, which logs in at `server` with TLS.
+fn template_with_tls(pgbouncer: &Pgbouncer, server: &TcpListener) -> String {
     let port = server.local_addr().unwrap().port();
     let own = "server_tls_sslmode = require\nserver_connect_timeout = 3600";
-    let rest = settings(world.pgbouncer.dir(), world.pgbouncer.port, own);
-    let other = format!("other = host=127.0.0.1 port={port}");
-    write(
-        &world.pgbouncer,
-        "template",
-        &format!("{DATABASES}app_ro = host={READERS}\n{other}\n{rest}"),
-    );
-    reads_from(&world, "127.0.0.1").await;
-    tokio::spawn(connect(world.pgbouncer.port, "other"));
+    let rest = settings(pgbouncer.dir(), pgbouncer.port, own);
+    format!("{DATABASES}app_ro = host={READERS}\nother = host=127.0.0.1 port={port}\n{rest}")
+}
+
+/// Keeps the `pgbouncer` with that template in a TLS handshake until the stream is dropped.
+async fn handshake(pgbouncer: &Pgbouncer, server: &TcpListener) -> TcpStream {
+    tokio::spawn(connect(pgbouncer.port, "other"));
     let mut login = ends("PgBouncer connects", server.accept()).await.unwrap().0;
     ends("it asks for TLS", login.read_u64()).await.unwrap();
     login.write_u8(b'S').await.unwrap();
     ends("its handshake begins", login.read_u8()).await.unwrap();
+    login
+}
+
+/// A proxy whose PgBouncer is in a [`handshake`].
+async fn world_in_handshake() -> (World, TcpStream) {
+    let (world, server) = (world(POLL).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    write(&world.pgbouncer, "template", &template_with_tls(&world.pgbouncer, &server));
+    reads_from(&world.pgbouncer, "127.0.0.1").await;
+    let login = handshake(&world.pgbouncer, &server).await;
     (world, login)
 }
 
@@ -179,5 +193,29 @@ async fn readers_move_only_after_the_tls_handshake_of_another_pool() {
     world.until("the proxy is healthy meanwhile", |state| state.proven).await;
     assert_eq!(world.reload_count(), reloads);
     drop(login);
-    reads_from(&world, TWO).await;
+    reads_from(&world.pgbouncer, TWO).await;
+}
+
+/// Clients that connect for each transaction are often away for a moment, and the next one must not meet a stopped standby.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_is_in_use_until_pgbouncer_has_left_it_although_its_pool_has_no_client() {
+    let (server, other) = (start_etcd().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let etcd = server.client();
+    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\n", "");
+    pgbouncer.start().await;
+    set_master(&etcd, ONE).await;
+    publish_readers(&etcd, &["pg02", "pg03"], 0).await;
+    let _proxy = start_proxy(&server, &pgbouncer, &template_with_tls(&pgbouncer, &other), "").await;
+    eventually("it is registered", async || {
+        !etcd.get_prefix(AGENTS).await.unwrap().entries.is_empty()
+    })
+    .await;
+    reads_from(&pgbouncer, "127.0.0.12,127.0.0.13").await;
+    // This postpones the RELOAD.
+    let _login = handshake(&pgbouncer, &other).await;
+    let leaving = Leaving::begin(&etcd, "pg02", NEVER).await.unwrap();
+    publish_readers(&etcd, &["pg03"], 0).await;
+    let peers = PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
+    assert!(leaving.is_unused(None, &[], &peers, hang_limit()).await);
+    assert_eq!(hosts_for_readers(&pgbouncer).await, "127.0.0.13");
 }

@@ -143,6 +143,11 @@ impl Process {
         self.postponement.is_some()
     }
 
+    /// Whether this PgBouncer runs, and has not loaded the last change of its files.
+    pub(super) fn has_older_files(&self) -> bool {
+        !self.is_down && self.pending != Change::Nothing
+    }
+
     /// The connections on which this PgBouncer may be waiting for Postgres.
     pub(super) async fn requests(&self) -> Result<Vec<Request>, ConsoleError> {
         match &self.session {
