@@ -76,6 +76,7 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
         };
         eventually("the proxy watches the primary", is_watched).await;
         load.every_client_commits().await;
+        let since = clock::unix_ms();
         crash(cluster, primary).await;
         load.flows().await;
         load.logs_in().await;
@@ -89,7 +90,12 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
         );
         (latest_error, latest_commit) = (latest_error.max(error), latest_commit.max(commit));
         assert_eq!(seen.lost(cluster).await, 0, "{seen}");
-        assert!(seen.errors.len() <= IN_FLIGHT, "{:#?}", seen.errors);
+        let hold = cluster.first_logged("app01", "pause.database.begin", since).await;
+        let held = Instant::now() - clock::age(hold["ts"].as_str().unwrap()).unwrap();
+        assert!(held < written, "the hold began only after the promotion");
+        // Whether a client tries again before the proxy has noticed the crash depends on the machine's speed.
+        let retries = seen.failed_retries_before(held);
+        assert!(seen.errors.len() - retries <= IN_FLIGHT, "{:#?}", seen.errors);
         cluster.start(primary).await;
         cluster.becomes_whole().await;
     }

@@ -47,6 +47,8 @@ pub(crate) struct Seen {
     unanswered: usize,
     /// When the last error came.
     pub(crate) last_error: Option<Instant>,
+    /// The client of each failed attempt, and when that began.
+    failed: Vec<(String, Instant)>,
     pub(crate) longest_wait: Duration,
     /// When that wait ended, to find it in the logs of the nodes.
     pub(crate) longest_wait_ended_ms: u64,
@@ -60,6 +62,12 @@ pub(crate) struct Seen {
 impl Seen {
     pub(crate) fn unanswered(&self) -> usize {
         self.unanswered
+    }
+
+    /// How many attempts before `moment` failed, although their client had already got an error.
+    pub(crate) fn failed_retries_before(&self, moment: Instant) -> usize {
+        let early = Vec::from_iter(self.failed.iter().filter(|(_, begun)| *begun < moment));
+        early.len() - early.iter().map(|(client, _)| client).collect::<HashSet<_>>().len()
     }
 
     /// When each commit was acknowledged, in no order.
@@ -269,7 +277,10 @@ impl Load {
                 Ok(ids) => {
                     seen.acknowledged.extend(ids.into_iter().map(|id| Acknowledged { id, at }))
                 }
-                Err(_) => seen.last_error = Some(at),
+                Err(_) => {
+                    seen.last_error = Some(at);
+                    seen.failed.push((name.clone(), entry.begun));
+                }
             }
         }
         let longest = |name: &str| waits.get(name).copied().unwrap_or_default();
