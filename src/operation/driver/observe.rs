@@ -44,7 +44,7 @@ pub struct Observed {
     pub successors: Vec<String>,
     pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
-    /// The names of all agents that were asked, also if they did not answer.
+    /// The names of the agents that this attempt does not ask for their health again, also of some that did not answer.
     pub asked: Vec<String>,
     /// When all agents had answered.
     pub at: Option<Instant>,
@@ -87,7 +87,7 @@ impl Run {
         Ok(Observed { findings: Vec::new(), ..self.look(Question::Nothing).await? })
     }
 
-    /// Searches for agents again, and leaves out those that this attempt has asked.
+    /// Searches for agents again, and leaves out those in [`Observed::asked`].
     pub(super) async fn discover_new(&self) -> Result<Discovered, StepError> {
         let mut found =
             discover(&self.store, self.operation, &self.options.endpoints, &self.peers()).await?;
@@ -96,7 +96,7 @@ impl Run {
         Ok(found)
     }
 
-    /// The agents that answer, of those that this attempt has not asked before.
+    /// The agents that answer, of those that are not in [`Observed::asked`].
     pub(super) async fn new_agents(&self) -> Result<Vec<Arc<Agent>>, StepError> {
         let (new, manager) = (self.discover_new().await?.candidates, self.checked()?.manager);
         let limit = self.options.health_check_timeout / 2;
@@ -149,7 +149,9 @@ impl Run {
         let logins = health().flat_map(|it| all::<_, Login>(it.needed_logins.clone())).collect();
         let components = health().flat_map(|it| &it.components).map(|it| &*it.name);
         let manager = profile::reported(components, options.manager);
-        let names = asked.iter().map(|asked| asked.name.clone()).collect();
+        // An operation that cannot refuse would go on without a late agent, so it asks that once more before the pause.
+        let is_final = |it: &&AgentAnswers| it.health.is_ok() || !self.operation.is_inevitable();
+        let names = asked.iter().filter(is_final).map(|it| it.name.clone()).collect();
         let moving = view.iter().map(|view| &view.primary.name).chain(&target);
         let moving: Vec<&str> = moving.map(String::as_str).collect();
         let apart =

@@ -155,7 +155,7 @@ impl Run {
     }
 
     /// An agent that has started since the checks would join the pause only later, when its transactions fail. So the
-    /// attempt begins again, or takes it in unchecked if there is no time for that.
+    /// attempt begins again, or takes it in unchecked if there is no time for that, and with it those that were late.
     async fn mind_new_agents(&self, held: &HeldClients) -> Result<(), StepError> {
         if self.operation.is_inevitable() {
             held.add(&self.new_agents().await?);

@@ -294,3 +294,30 @@ async fn the_hold_for_the_manager_takes_in_a_new_agent_and_does_not_begin_again(
     assert!(cluster.calls().iter().any(|it| it == "app01/proxy pause"), "{held}");
     assert_eq!(cluster.paused(), [""; 0]);
 }
+
+/// As when many proxies share a busy machine.
+#[tokio::test]
+async fn the_hold_for_the_manager_asks_a_late_agent_once_more() {
+    for answers in [true, false] {
+        let (_server, store, cluster) = start().await;
+        let primary = Restarts(store.view().await.unwrap().unwrap().primary);
+        let health_check_timeout = crate::support::margin();
+        let context = context(&store, OperationOptions { health_check_timeout, ..options("ops") });
+        cluster.fault("app01/proxy health", Fault::Hang);
+        cluster.fault("prepare", Fault::Waits);
+        let recovers = async {
+            cluster.is_called("pg01/supervise prepare", 1).await;
+            cluster.heal();
+            if !answers {
+                cluster.fault("app01/proxy health", Fault::Hang);
+            }
+        };
+        let held = Box::pin(driver::run(&context, || ManagerStop::new("pg01", &primary)));
+        let ((held, _), ()) = tokio::join!(held, recovers);
+        assert_eq!(held.exit, Exit::Done, "{held}");
+        let count = |call: &str| cluster.calls().iter().filter(|it| *it == call).count();
+        assert_eq!(count("app01/proxy health"), 2, "{:?}", cluster.calls());
+        assert_eq!(count("app01/proxy pause"), usize::from(answers), "{held}");
+        assert_eq!(cluster.paused(), [""; 0]);
+    }
+}
