@@ -11,12 +11,14 @@ use crate::{
     model::{ClusterView, Operation, cluster::leaving_key, format},
     operation::agents::discover,
     pgbouncer::backend::Backend,
-    rpc::{PeerOptions, pb},
+    rpc::{Peer, PeerOptions, pb},
     store::{Store, StoreError, lease::Lease},
 };
 
 /// Limit for the answer of an agent.
 pub const ANSWER: Duration = Duration::from_secs(1);
+/// The same at the second question. A proxy waits for two seconds if one of its PgBouncers is busy.
+const SLOW_ANSWER: Duration = Duration::from_secs(3);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node that serves no readers, until [`Self::end`] or until its lease expires.
@@ -115,7 +117,7 @@ fn address_in(view: &ClusterView, standby: &str) -> Option<IpAddr> {
     view.standbys.iter().find(|it| it.name == standby)?.address
 }
 
-/// Whether a PgBouncer sends clients to the standby `node`. An agent that does not answer is left out.
+/// Whether a PgBouncer sends clients to the standby `node`. An agent that fails to answer twice is left out.
 async fn is_used(
     store: &Store,
     endpoints: &[String],
@@ -126,8 +128,16 @@ async fn is_used(
     let Ok(agents) = discover(store, Operation::FAILOVER, endpoints, peers).await else {
         return true;
     };
-    let answers = join_all(agents.candidates.iter().map(|it| it.peer.activity(ANSWER))).await;
+    let answers = join_all(agents.candidates.iter().map(|it| activity(&it.peer))).await;
     answers.iter().flatten().any(|activity| uses(activity, node, address))
+}
+
+/// What the clients of an agent do. It gets more time if its first answer fails.
+async fn activity(agent: &Peer) -> Option<pb::ActivityResponse> {
+    match agent.activity(ANSWER).await {
+        Ok(activity) => Some(activity),
+        Err(_) => agent.activity(SLOW_ANSWER).await.ok(),
+    }
 }
 
 /// Whether the next reader, a database with clients or a server connection in `activity` leads to `node`.

@@ -38,12 +38,17 @@ impl Proxy {
         let untested = |first: &PathBuf| matches!(expected.databases.get(first), Some(None));
         let tested: BTreeSet<PathBuf> =
             files.into_keys().filter(|first| !untested(first)).collect();
+        if !self.rendered_readers.is_subset(&self.now.readers) {
+            // PgBouncer uses them before its answer is here.
+            self.now.readers.extend(self.rendered_readers.iter().cloned());
+            self.state.send_modify(|it| it.readers.clone_from(&self.now.readers));
+        }
         let answers = reload::follow(&mut self.processes, expected, change).await;
         self.now.address = self.address();
-        if !self.processes.iter().any(Process::has_older_files) {
-            self.now.readers.clear();
+        if !self.processes.iter().zip(&answers).any(|(it, answer)| it.may_have_older_files(answer))
+        {
+            self.now.readers.clone_from(&self.rendered_readers);
         }
-        self.now.readers.extend(self.rendered_readers.iter().cloned());
         self.now.reloads = self.processes.iter().map(Process::reloads).sum();
         // Until PgBouncer's files are tested, its answer to a RELOAD proves nothing.
         let is_tested =

@@ -94,9 +94,9 @@ impl Restart<'_> {
             .or_stop(leaving.is_unused(None, &usual.endpoints, &self.run.peers(), limit))
             .await?;
         let reason = format!(
-            "after {limit:?}, PgBouncer still uses {node}: either a client's query still runs there, or an entry in PgBouncer's [databases] still points to that node"
+            "after {limit:?}, PgBouncer still uses {node}: a client's query still runs there, or an entry in PgBouncer's [databases] still points to that node, or PgBouncer has not loaded its new files"
         );
-        let remedy = "wait for the query or change that entry, or accept errors of these clients with --override open-transactions";
+        let remedy = "wait for the query, change that entry, or run `pgcm doctor`; or accept errors of these clients with --override open-transactions";
         if is_unused || insists { Ok(()) } else { Err(Halt::new(reason, remedy)) }
     }
 

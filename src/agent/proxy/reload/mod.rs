@@ -143,9 +143,15 @@ impl Process {
         self.postponement.is_some()
     }
 
-    /// Whether this PgBouncer runs, and has not loaded the last change of its files.
-    pub(super) fn has_older_files(&self) -> bool {
-        !self.is_down && self.pending != Change::Nothing
+    /// Whether this PgBouncer may run with earlier files, if that was its `answer` to the last check.
+    pub(super) fn may_have_older_files(&self, answer: &Result<Warning, ReloadError>) -> bool {
+        match answer {
+            Ok(_) => self.pending != Change::Nothing,
+            Err(ReloadError::Differs { .. }) => true,
+            Err(ReloadError::Console { source, .. }) => {
+                matches!(source, ConsoleError::TimedOut { .. })
+            }
+        }
     }
 
     /// The connections on which this PgBouncer may be waiting for Postgres.

@@ -24,7 +24,7 @@ const STUCK: Duration = Duration::from_secs(3);
 pub(super) struct Effect {
     /// The databases that get another place, or are removed.
     pub(super) moving: HashSet<String>,
-    /// Whether each server of those still has a database afterwards.
+    /// Whether each of those keeps its servers. It may leave the primary to other databases.
     keeps_servers: bool,
     /// The primary, and the servers to which databases move. Any other may be dead.
     working: HashSet<IpAddr>,
@@ -38,7 +38,13 @@ impl Effect {
     ) -> Self {
         let moving = Vec::from_iter(misplaced(wanted, shown).map(|(it, _)| it));
         let kept: HashSet<_> = wanted.iter().flat_map(servers).collect();
-        let keeps_servers = moving.iter().copied().flat_map(servers).all(|it| kept.contains(&it));
+        let is_primary = |host: &str| primary.is_some() && host.parse().ok() == primary;
+        let keeps_servers = misplaced(wanted, shown).all(|(now, target)| {
+            servers(now).all(|it| {
+                target.into_iter().flat_map(servers).any(|other| other == it)
+                    || (is_primary(it.0) && kept.contains(&it))
+            })
+        });
         let targets = misplaced(wanted, shown).filter_map(|(_, target)| target).flat_map(servers);
         let working = targets.filter_map(|(host, _)| host.parse().ok()).chain(primary).collect();
         Self { moving: moving.iter().map(|it| it.name.clone()).collect(), keeps_servers, working }
@@ -136,7 +142,11 @@ mod tests {
 
     #[test]
     fn a_reload_waits_for_a_rush_and_for_a_handshake_but_not_for_a_dead_server_or_for_ever() {
-        let effect = &readers_move("a", "b");
+        let [mut wanted, mut shown] = [databases(UNNAMED, "b"), databases("reports", "10.0.0.9")];
+        for all in [&mut wanted, &mut shown] {
+            all[0].host = Some("10.0.0.9".to_owned());
+        }
+        let effect = &Effect::of(&wanted, &shown, Some([10, 0, 0, 9].into()));
         assert_eq!(sent_at(effect, ("app", false), |_| None), Some(0));
         assert_eq!(sent_at(effect, ("app", false), |at| (at < 9).then_some(at)), Some(9));
         assert_eq!(sent_at(effect, ("app", false), |_| Some(0)), Some(3));
@@ -160,7 +170,9 @@ mod tests {
         for all in [&mut wanted, &mut shown] {
             all[0].host = Some("10.0.0.1".to_owned());
         }
-        assert_eq!(sent_at(&Effect::of(&wanted, &shown, None), ("reports", true), Some), Some(0));
+        let effect = &Effect::of(&wanted, &shown, None);
+        assert_eq!(sent_at(effect, ("reports", true), Some), Some(0));
+        assert_eq!(sent_at(effect, ("app", true), Some), Some(5));
     }
 
     #[test]
