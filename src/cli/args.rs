@@ -76,8 +76,8 @@ pub enum Command {
     /// Set pgcm up on the first node of a running cluster, and print tokens for the other machines
     ///
     /// Reads the settings of Patroni or Pacemaker and of PgBouncer, shows what it will do, and asks once. It restarts nothing, and
-    /// clients notice nothing. Exit codes: 0 done; 3 something did not answer; 4 refused, nothing changed; 6 failed,
-    /// everything undone; 7 failed, run it again.
+    /// clients notice nothing. Exit codes: 0 done; 3 something did not answer; 4 refused, nothing changed; 5 the lock is
+    /// held elsewhere; 6 failed, everything undone; 7 failed, run it again.
     Init(setup_args::Init),
 
     /// Set pgcm up on a further node, or on an application machine
@@ -88,7 +88,7 @@ pub enum Command {
     /// Remove pgcm from this machine, or stop expecting a machine that is gone
     ///
     /// PgBouncer gets its old lines back, or the address of the present primary. The last machine also cleans the store. Exit
-    /// codes: as for `pgcm init`, and 5 if the lock is held elsewhere.
+    /// codes: as for `pgcm init`.
     Leave(setup_args::Leave),
 
     /// Let this machine's HAProxy keep its clients connected when the primary moves
