@@ -18,6 +18,8 @@ use crate::{
 
 /// The committing clients, and the one that logs in.
 const IN_FLIGHT: usize = CLIENTS + 1;
+/// How often each of them may try again in vain before the hold begins.
+const MOST_RETRIES: usize = 5;
 
 /// Returns when the Postgres at `address` has first committed a row as a new primary. This does not use PgBouncer.
 async fn first_write(address: String, mut is_old_primary: bool) -> Instant {
@@ -94,7 +96,8 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
         let held = Instant::now() - clock::age(hold["ts"].as_str().unwrap()).unwrap();
         assert!(held < written, "the hold began only after the promotion");
         // Whether a client tries again before the proxy has noticed the crash depends on the machine's speed.
-        let retries = seen.failed_retries_before(held);
+        let retries = seen.failed_retries(|it| it.start < held && it.end < written);
+        assert!(retries <= MOST_RETRIES * IN_FLIGHT, "the hold began late: {seen}");
         assert!(seen.errors.len() - retries <= IN_FLIGHT, "{:#?}", seen.errors);
         cluster.start(primary).await;
         cluster.becomes_whole().await;

@@ -47,8 +47,8 @@ pub(crate) struct Seen {
     unanswered: usize,
     /// When the last error came.
     pub(crate) last_error: Option<Instant>,
-    /// The client of each failed attempt, and when that began.
-    failed: Vec<(String, Instant)>,
+    /// The client and the time of each failed attempt.
+    failed: Vec<(String, Range<Instant>)>,
     pub(crate) longest_wait: Duration,
     /// When that wait ended, to find it in the logs of the nodes.
     pub(crate) longest_wait_ended_ms: u64,
@@ -64,9 +64,9 @@ impl Seen {
         self.unanswered
     }
 
-    /// How many attempts before `moment` failed, although their client had already got an error.
-    pub(crate) fn failed_retries_before(&self, moment: Instant) -> usize {
-        let early = Vec::from_iter(self.failed.iter().filter(|(_, begun)| *begun < moment));
+    /// How many of the failed attempts that are `early` came after an error of the same client.
+    pub(crate) fn failed_retries(&self, early: impl Fn(&Range<Instant>) -> bool) -> usize {
+        let early = Vec::from_iter(self.failed.iter().filter(|(_, attempt)| early(attempt)));
         early.len() - early.iter().map(|(client, _)| client).collect::<HashSet<_>>().len()
     }
 
@@ -279,7 +279,7 @@ impl Load {
                 }
                 Err(_) => {
                     seen.last_error = Some(at);
-                    seen.failed.push((name.clone(), entry.begun));
+                    seen.failed.push((name.clone(), entry.begun..at));
                 }
             }
         }
