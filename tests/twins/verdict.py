@@ -68,7 +68,7 @@ class Announced:
 
 
 ANNOUNCED = (
-    Announced("clients that come here to read use the primary", lambda _, it: it.what == "reads"),
+    Announced("read use the primary", lambda _, it: it.what == "reads"),
     Announced(
         "saves commits, but clients can wait longer for the next primary",
         lambda name, it: (
