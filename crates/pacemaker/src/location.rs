@@ -69,7 +69,12 @@ impl Location {
 
 /// Whether the constraint `id` is left over from a move or ban, by pgcm or by an administrator.
 pub fn is_leftover(id: &str) -> bool {
-    [OURS, BY_HAND].iter().any(|prefix| id.starts_with(prefix))
+    id.starts_with(OURS) || is_by_hand(id)
+}
+
+/// Whether the constraint `id` is an administrator's move or ban.
+pub fn is_by_hand(id: &str) -> bool {
+    id.starts_with(BY_HAND)
 }
 
 /// The location constraints in the CIB, or in a part of it.

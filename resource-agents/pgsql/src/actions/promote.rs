@@ -112,7 +112,20 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     }
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
+    if cib.has_move_by_hand {
+        outrank_old_primary(agent, &cib).await;
+    }
     Ok(OcfCode::Success)
+}
+
+/// Lowers the old primary's score. An administrator may clear the constraint of a move before this node's first monitor,
+/// and Pacemaker would then demote this node for one that cannot be promoted. pgcm keeps its own constraint until then.
+async fn outrank_old_primary(agent: &Agent, cib: &Cib) {
+    let others = cib.nodes.values().filter(|it| it.name != agent.node);
+    for old in others.filter(|it| it.score(agent.names()) == Some(Score::PRIMARY)) {
+        let lowered = agent.attributes.set_score(&old.name, Score::RESERVE).await;
+        agent.tolerate("promotion score of the old primary", lowered);
+    }
 }
 
 /// Lets the WAL of the nodes decide if the claims are in doubt. Returns the CIB whose claims count then.

@@ -232,6 +232,8 @@ pub(crate) struct Cib {
     pub(crate) ignores_quorum: bool,
     /// The resources that Pacemaker leaves alone on all nodes.
     pub(crate) unmanaged: BTreeSet<String>,
+    /// Whether an administrator has moved or banned a resource, and has not cleared that yet.
+    pub(crate) has_move_by_hand: bool,
     /// When nodes join, Pacemaker keeps the CIB in which this is highest.
     pub(crate) admin_epoch: u32,
     /// Rises by one with each change of the configuration.

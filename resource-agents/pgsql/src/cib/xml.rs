@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgcm_pacemaker::{
-    fencing, score,
+    fencing, location, score,
     xml::{Element, XmlError, truth},
 };
 
@@ -76,6 +76,9 @@ impl Cib {
         let mark = marks.map(|set| set.children.last().map_or("", |pair| pair.attribute("id")));
         Ok(Self {
             unmanaged: management::unmanaged(&root),
+            has_move_by_hand: root
+                .below(&["configuration", "constraints", "rsc_location"])
+                .any(|it| location::is_by_hand(it.attribute("id"))),
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
             fences: fences.and_then(|value| truth(value)).unwrap_or(true),
             ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),

@@ -100,22 +100,27 @@ impl Cluster {
 
     /// Bans a node from the promoted role, as an operator does.
     pub(crate) fn ban(&self, node: &str) {
-        self.constrain(node, "-INFINITY");
+        self.constrain("of", node, "-INFINITY");
     }
 
     /// Prefers a node for the promoted role, as an operator does.
     pub(crate) fn prefer(&self, node: &str) {
-        self.constrain(node, "10");
+        self.constrain("of", node, "10");
     }
 
     /// Asks Pacemaker to move the primary to a node, as pgcm does.
     pub(crate) fn move_to(&self, node: &str) {
-        self.constrain(node, "INFINITY");
+        self.constrain("of", node, "INFINITY");
     }
 
-    fn constrain(&self, node: &str, score: &str) {
+    /// The same, as `crm_resource --move` does.
+    pub(crate) fn move_by_hand(&self, node: &str) {
+        self.constrain("cli-prefer", node, "INFINITY");
+    }
+
+    fn constrain(&self, prefix: &str, node: &str, score: &str) {
         let constraint = format!(
-            "<rsc_location id='of-{node}' rsc='Postgresql' role='Master' node='{node}' score='{score}'/>"
+            "<rsc_location id='{prefix}-{node}' rsc='Postgresql' role='Master' node='{node}' score='{score}'/>"
         );
         let args =
             ["--modify", "--allow-create", "--scope", "constraints", "--xml-text", &constraint];

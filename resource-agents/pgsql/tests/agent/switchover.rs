@@ -53,6 +53,19 @@ fn a_switchover_there_and_back_brings_the_old_primary_back_at_once() {
     }
 }
 
+/// The administrator may clear the constraint at once, and then only the scores keep the primary where it is.
+#[test]
+fn after_a_move_by_hand_the_new_primary_has_the_best_score_before_its_first_monitor() {
+    let cluster = Cluster::pair();
+    cluster.move_by_hand("pg02");
+    cluster.act("pg01", "demote").with(0);
+    cluster.act("pg02", "promote").with(0);
+    assert_eq!(["pg01", "pg02"].map(|it| cluster.value(it, "master-Postgresql")), ["50", "100"]);
+    cluster.act("pg02", "monitor").with(8);
+    cluster.follows_in_sync("pg02", "pg01");
+    attributes(&cluster, "pg01", "HS:sync", "STREAMING|SYNC", "100");
+}
+
 #[test]
 fn a_server_that_was_started_past_pacemaker_takes_no_right_of_the_primarys() {
     let mut cluster = Cluster::pair();
