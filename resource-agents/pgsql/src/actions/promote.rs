@@ -8,6 +8,7 @@ use slog::{info, warn};
 use crate::{
     cib::{
         Cib,
+        attributes::AttributeError,
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
@@ -33,6 +34,8 @@ use crate::{
 
 /// No claim is revoked because of a CIB that is older.
 const FRESH: Duration = Duration::from_millis(300);
+/// Limit for the CIB to show a score. The server accepts writes meanwhile.
+const SCORE_SHOWS: Duration = Duration::from_secs(2);
 
 /// Promotes the local server and returns once it accepts writes. If it has more WAL to replay than it can in the time
 /// of this action, its monitors finish the promotion: see [`unfinished`].
@@ -113,19 +116,21 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
     if cib.has_move_by_hand {
-        outrank_old_primary(agent, &cib).await;
+        agent.tolerate("promotion score of the old primary", bar_old_primary(agent, &cib).await);
     }
     Ok(OcfCode::Success)
 }
 
-/// Lowers the old primary's score. An administrator may clear the constraint of a move before this node's first monitor,
+/// Takes the old primary's score away. An administrator may clear the constraint of a move before this node's first monitor,
 /// and Pacemaker would then demote this node for one that cannot be promoted. pgcm keeps its own constraint until then.
-async fn outrank_old_primary(agent: &Agent, cib: &Cib) {
+async fn bar_old_primary(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
     let others = cib.nodes.values().filter(|it| it.name != agent.node);
     for old in others.filter(|it| it.score(agent.names()) == Some(Score::PRIMARY)) {
-        let lowered = agent.attributes.set_score(&old.name, Score::RESERVE).await;
-        agent.tolerate("promotion score of the old primary", lowered);
+        agent.attributes.set_score(&old.name, Score::NEVER).await?;
+        let limit = agent.share(4, SCORE_SHOWS);
+        agent.attributes.confirm_unpromotable(std::slice::from_ref(&old.name), limit).await?;
     }
+    Ok(())
 }
 
 /// Lets the WAL of the nodes decide if the claims are in doubt. Returns the CIB whose claims count then.

@@ -70,7 +70,7 @@ impl Score {
     pub(crate) const SYNC: Self = Self(100);
     /// Another standby has more WAL, and this one could not get it.
     pub(crate) const BEHIND: Self = Self(10);
-    /// For a former primary, while another node may be promoted in its place or has just been.
+    /// For a former primary that comes back while another node may be promoted in its place.
     pub(crate) const RESERVE: Self = Self(50);
     pub(crate) const NEVER: Self = Self(-Self::INFINITE);
 

@@ -60,7 +60,10 @@ fn after_a_move_by_hand_the_new_primary_has_the_best_score_before_its_first_moni
     cluster.move_by_hand("pg02");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
-    assert_eq!(["pg01", "pg02"].map(|it| cluster.value(it, "master-Postgresql")), ["50", "100"]);
+    assert_eq!(
+        ["pg01", "pg02"].map(|it| cluster.value(it, "master-Postgresql")),
+        ["-INFINITY", "100"]
+    );
     cluster.act("pg02", "monitor").with(8);
     cluster.follows_in_sync("pg02", "pg01");
     attributes(&cluster, "pg01", "HS:sync", "STREAMING|SYNC", "100");
