@@ -11,7 +11,7 @@ use crate::{
     model::{ClusterView, Operation, cluster::leaving_key, format},
     operation::agents::discover,
     pgbouncer::backend::Backend,
-    rpc::{Peer, PeerOptions, pb},
+    rpc::{PeerOptions, pb},
     store::{Store, StoreError, lease::Lease},
 };
 
@@ -128,16 +128,16 @@ async fn is_used(
     let Ok(agents) = discover(store, Operation::FAILOVER, endpoints, peers).await else {
         return true;
     };
-    let answers = join_all(agents.candidates.iter().map(|it| activity(&it.peer))).await;
-    answers.iter().flatten().any(|activity| uses(activity, node, address))
-}
-
-/// What the clients of an agent do. It gets more time if its first answer fails.
-async fn activity(agent: &Peer) -> Option<pb::ActivityResponse> {
-    match agent.activity(ANSWER).await {
-        Ok(activity) => Some(activity),
-        Err(_) => agent.activity(SLOW_ANSWER).await.ok(),
+    let mut asked = Vec::from_iter(agents.candidates.iter().map(|it| &it.peer));
+    for limit in [ANSWER, SLOW_ANSWER] {
+        let answers = join_all(asked.iter().map(|it| it.activity(limit))).await;
+        if answers.iter().flatten().any(|activity| uses(activity, node, address)) {
+            return true;
+        }
+        let mut answers = answers.iter();
+        asked.retain(|_| answers.next().is_some_and(Result::is_err));
     }
+    false
 }
 
 /// Whether the next reader, a database with clients or a server connection in `activity` leads to `node`.
