@@ -194,7 +194,9 @@ fn time_for_earlier_move(limit: Duration) -> Duration {
 
 /// How much of that `limit` the search for a moment to pause gets, when this much is `spent`.
 fn time_for_drain(limit: Duration, spent: Duration) -> Duration {
-    let both = EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(ANSWERS + CHECKPOINT + LAST_TRY));
+    // Agents that are late or new get half of the time for a second question.
+    let fixed = ANSWERS + ANSWERS / 2 + CHECKPOINT + LAST_TRY;
+    let both = EARLIER_MOVE_AND_DRAIN.min(limit.saturating_sub(fixed));
     both.saturating_sub(spent).clamp(LEAST_DRAIN, DRAIN)
 }
 
@@ -236,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_short_limit_costs_the_drain_before_the_wait_for_standbys() {
-        for (limit_s, expected_ms) in [(15, [6500, 5000]), (8, [6000, 2000]), (5, [3000, 100])] {
+        for (limit_s, expected_ms) in [(15, [6500, 5000]), (8, [6000, 1000]), (5, [3000, 100])] {
             let limit = Duration::from_secs(limit_s);
             let shares = [time_for_earlier_move(limit), time_for_drain(limit, Duration::ZERO)];
             assert_eq!(shares.map(|it| it.as_millis()), expected_ms, "{limit:?}");
