@@ -71,6 +71,13 @@ pub struct RestartOptions {
     pub timeout: Duration,
 }
 
+impl RestartOptions {
+    /// What the record keeps of the command, which may contain a secret. Empty without a command.
+    fn command_hash(&self) -> String {
+        if self.typed.is_empty() { String::new() } else { sha256(self.typed.join("\0")) }
+    }
+}
+
 /// What a rolling restart needs from its caller: the status of the cluster, and a place to show progress.
 #[tonic::async_trait]
 pub trait Watcher: Sync {
@@ -96,10 +103,7 @@ struct Restart<'a> {
 
 /// Restarts the nodes, and returns a report in all cases. It stops at the first failure, and when the `context` is stopped.
 pub async fn run(options: RestartOptions, context: &Context, watcher: &dyn Watcher) -> Report {
-    let (holder, began) = (format!("{} (restart)", context.options.holder), Instant::now());
-    let run =
-        Run::new(context.with(OperationOptions { holder, ..context.options.clone() }), ROLLING);
-    let restart = Restart { options, context, run, watcher };
+    let (restart, began) = (Restart::new(options, context, watcher), Instant::now());
     let mut report = Report {
         outcome: if restart.run.options.dry_run { "planned" } else { "done" },
         exit_code: 0,
@@ -121,7 +125,36 @@ pub async fn run(options: RestartOptions, context: &Context, watcher: &dyn Watch
     Report { exit_code: report.exit as u8, duration_ms: millis(began.elapsed()), ..report }
 }
 
-impl Restart<'_> {
+/// If [`run`] would continue an earlier run, waits until the node that this was restarting is back. Changes nothing.
+///
+/// # Errors
+/// If the cluster is not healthy within the time limit.
+pub async fn await_interrupted(
+    options: RestartOptions,
+    context: &Context,
+    watcher: &dyn Watcher,
+) -> Result<(), Halt> {
+    let restart = Restart::new(options, context, watcher);
+    let Some(record) = restart.continued().await? else { return Ok(()) };
+    restart.wait_until_healthy(&record, restart.options.timeout).await.map(drop)
+}
+
+impl<'a> Restart<'a> {
+    fn new(options: RestartOptions, context: &'a Context, watcher: &'a dyn Watcher) -> Self {
+        let holder = format!("{} (restart)", context.options.holder);
+        let run =
+            Run::new(context.with(OperationOptions { holder, ..context.options.clone() }), ROLLING);
+        Self { options, context, run, watcher }
+    }
+
+    /// The record of the earlier run that this one continues.
+    async fn continued(&self) -> Result<Option<Record>, Halt> {
+        let earlier = Record::read(&self.run.store).await.map_err(Halt::unanswered)?;
+        let own = (self.options.only_pending, self.options.command_hash());
+        let is_same = |it: &Record| (it.plan.only_pending, it.plan.command.clone()) == own;
+        Ok(earlier.filter(|it| is_same(it) && !it.nodes.is_empty() && !self.options.begins_anew))
+    }
+
     /// Checks the plan, and runs one step after the other, each when the cluster is healthy.
     async fn carry_out(&self, record: &mut Record, report: &mut Report) -> Result<(), Halt> {
         let mut cluster = self.begin(record, report).await?;
@@ -173,22 +206,17 @@ impl Restart<'_> {
 
     /// Takes the lock, finds out what an earlier run has done, and returns the cluster.
     async fn begin(&self, record: &mut Record, report: &mut Report) -> Result<Cluster, Halt> {
-        let (RestartOptions { only_pending, typed, own_node, .. }, usual) =
+        let (RestartOptions { only_pending, own_node, .. }, usual) =
             (&self.options, &self.run.options);
-        let command = if typed.is_empty() { String::new() } else { sha256(typed.join("\0")) };
-        let read = async || Record::read(&self.run.store).await.map_err(Halt::unanswered);
         // The lock of a run that was killed expires with its lease.
-        let was_killed = read().await?.is_some();
+        let was_killed = Record::read(&self.run.store).await.map_err(Halt::unanswered)?.is_some();
         self.lock(usual.lock_timeout.max(if was_killed {
             usual.lock_lease + MOMENT
         } else {
             Duration::ZERO
         }))
         .await?;
-        let earlier = read().await?.unwrap_or_default();
-        let is_same =
-            (earlier.plan.only_pending, &earlier.plan.command) == (*only_pending, &command);
-        let cluster = if is_same && !earlier.nodes.is_empty() && !self.options.begins_anew {
+        let cluster = if let Some(earlier) = self.continued().await? {
             *record = earlier;
             report.continues = Some(record.started_at.clone());
             self.watcher.tell(&format!(
@@ -201,6 +229,7 @@ impl Restart<'_> {
             )
             .await?
         } else {
+            let command = self.options.command_hash();
             record.plan.command.clone_from(&command);
             let cluster = self.wait_until_healthy(record, MOMENT).await?;
             record.started_at = clock::now_rfc3339();

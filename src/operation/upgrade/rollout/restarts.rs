@@ -20,6 +20,7 @@ use crate::{
 
 /// Time limit for each restart, and for each wait until the cluster is healthy.
 const LIMIT: Duration = Duration::from_secs(900);
+const CANNOT_GO_ON: &str = "a rolling restart cannot go on";
 
 /// Sees the cluster without the problems of the upgrade itself.
 struct Watching<'a> {
@@ -71,6 +72,10 @@ impl Coordinator<'_> {
         }
     }
 
+    fn pending_options(&self) -> RestartOptions {
+        RestartOptions { only_pending: true, ..self.restart_options() }
+    }
+
     /// Runs a rolling restart. If that refuses, so does `check`.
     async fn roll(
         &self,
@@ -93,7 +98,7 @@ impl Coordinator<'_> {
         }
         let cause = failover.and_then(|it| it.stopped).filter(|_| report.exit != Exit::Refused);
         let words = format!(
-            "a rolling restart cannot go on: {reason}{}",
+            "{CANNOT_GO_ON}: {reason}{}",
             cause.map(|it| format!(": {}", it.reason)).unwrap_or_default()
         );
         if report.exit != Exit::Refused {
@@ -117,8 +122,16 @@ impl Coordinator<'_> {
 
     /// Restarts the nodes whose settings need that.
     pub(super) async fn restart_pending(&self) -> Result<(), StepError> {
-        let options = RestartOptions { only_pending: true, ..self.restart_options() };
-        self.roll(options, self.options.clone(), None, Check::UpgradeState).await
+        self.roll(self.pending_options(), self.options.clone(), None, Check::UpgradeState).await
+    }
+
+    /// Waits for the node that [`Self::restart_pending`] was restarting when its command died.
+    pub(super) async fn await_pending(&self) -> Result<(), StepError> {
+        let watcher = Watching { coordinator: self, returning: None };
+        let context = self.with(self.options.clone());
+        restart::await_interrupted(self.pending_options(), &context, &watcher)
+            .await
+            .map_err(|it| StepError::failed(format!("{CANNOT_GO_ON}: {}", it.reason)))
     }
 
     /// Restarts each node at the usual port.

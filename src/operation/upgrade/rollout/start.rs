@@ -72,6 +72,7 @@ impl Coordinator<'_> {
     }
 
     async fn plan(&self, config: &Config, options: &StartOptions) -> Result<Plan, StepError> {
+        self.await_earlier_run().await?;
         let stored = self.store.upgrade().await?;
         let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
         let Some(open) = stored.open_rollout() else {
@@ -126,6 +127,17 @@ impl Coordinator<'_> {
             ..options.clone()
         };
         self.plan_copy(&stored, config, &options).await
+    }
+
+    /// The checks need each Postgres, and a restart or a move goes on after the `start` that has begun it has died.
+    async fn await_earlier_run(&self) -> Result<(), StepError> {
+        let stored = self.store.upgrade().await?;
+        if self.options.dry_run
+            || stored.open_rollout().is_none_or(|it| it.stage != Stage::Admitting)
+        {
+            return Ok(());
+        }
+        self.holding(UPGRADE_LOCK, self.await_pending()).await
     }
 
     async fn plan_copy(

@@ -54,7 +54,7 @@ impl Coordinator<'_> {
             |error: StepError| StepError::new(error.kind, format!("on {node}: {}", error.reason));
         let (began, mut estimate, mut copied) = (Instant::now(), Estimate::new(), 0);
         let (mut answered, mut advanced) = (began, began);
-        // A survey comes before any change, so nothing restarts.
+        // No restart of the upgrade is under way during a survey.
         let patience =
             if matches!(order.task, Task::Survey { .. }) { Duration::ZERO } else { AWAY };
         loop {
