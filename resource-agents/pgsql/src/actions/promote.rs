@@ -116,21 +116,23 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
     if cib.has_move_by_hand {
-        agent.tolerate("promotion score of the old primary", bar_old_primary(agent, &cib).await);
+        agent.tolerate("promotion scores of the other nodes", bar_others(agent, &cib).await);
     }
     Ok(OcfCode::Success)
 }
 
-/// Takes the old primary's score away. An administrator may clear the constraint of a move before this node's first monitor,
-/// and Pacemaker would then demote this node for one that cannot be promoted. pgcm keeps its own constraint until then.
-async fn bar_old_primary(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
+/// Takes the other nodes' scores away until the first monitor. An administrator may clear the constraint of a move before
+/// that, and Pacemaker would then demote this node for one that it prefers. pgcm keeps its own constraint until then.
+///
+/// If this node dies meanwhile, a standby with a claim gets its score back in [`election::candidacy`].
+async fn bar_others(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
     let others = cib.nodes.values().filter(|it| it.name != agent.node);
-    for old in others.filter(|it| it.score(agent.names()) == Some(Score::PRIMARY)) {
-        agent.attributes.set_score(&old.name, Score::NEVER).await?;
-        let limit = agent.share(4, SCORE_SHOWS);
-        agent.attributes.confirm_unpromotable(std::slice::from_ref(&old.name), limit).await?;
+    let barred = others.filter(|it| it.may_be_promoted(agent.names()));
+    let names = Vec::from_iter(barred.map(|it| it.name.clone()));
+    for name in &names {
+        agent.attributes.set_score(name, Score::NEVER).await?;
     }
-    Ok(())
+    agent.attributes.confirm_unpromotable(&names, agent.share(4, SCORE_SHOWS)).await
 }
 
 /// Lets the WAL of the nodes decide if the claims are in doubt. Returns the CIB whose claims count then.
