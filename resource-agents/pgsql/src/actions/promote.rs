@@ -116,19 +116,20 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
     if cib.has_move_by_hand {
-        agent.tolerate("promotion scores of the other nodes", bar_others(agent, &cib).await);
+        agent.tolerate("promotion scores", outrank_others(agent, &cib).await);
     }
     Ok(OcfCode::Success)
 }
 
-/// Takes the other nodes' scores away until the first monitor. An administrator may clear the constraint of a move before
-/// that, and Pacemaker would then demote this node for one that it prefers. pgcm keeps its own constraint until then.
+/// Ranks the nodes as the first monitor will. An administrator may clear the constraint of a move before that, and Pacemaker
+/// would then demote this node for the old primary, or for a standby that it prefers. pgcm keeps its own constraint until then.
 ///
-/// If this node dies meanwhile, a standby with a claim gets its score back in [`election::candidacy`].
-async fn bar_others(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
-    let others = cib.nodes.values().filter(|it| it.name != agent.node);
-    let barred = others.filter(|it| it.may_be_promoted(agent.names()));
-    let names = Vec::from_iter(barred.map(|it| it.name.clone()));
+/// The standbys keep their scores, so that the one with the second copy takes over at once if this node dies.
+async fn outrank_others(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
+    // This comes first, so a CIB that shows the other scores has this one too.
+    agent.attributes.set_score(&agent.node, Score::PROMOTED).await?;
+    let old = cib.others(&agent.node).filter(|it| it.score(agent.names()) >= Some(Score::PROMOTED));
+    let names = Vec::from_iter(old.map(|it| it.name.clone()));
     for name in &names {
         agent.attributes.set_score(name, Score::NEVER).await?;
     }

@@ -67,6 +67,8 @@ impl Score {
     const INFINITE: i32 = 1_000_000;
 
     pub(crate) const PRIMARY: Self = Self(pgcm_pacemaker::score::PRIMARY);
+    /// For a primary before its first monitor. [`Self::PRIMARY`] would tell pgcm that this monitor has run.
+    pub(crate) const PROMOTED: Self = Self(Self::PRIMARY.0 - 1);
     pub(crate) const SYNC: Self = Self(100);
     /// Another standby has more WAL, and this one could not get it.
     pub(crate) const BEHIND: Self = Self(10);

@@ -199,15 +199,16 @@ fn in_a_switchover_the_last_primary_stands_for_an_absent_member() {
     settle(&cluster, "pg02", "1 of pg01 on timeline 3");
 }
 
-/// With a location constraint that prefers it, any node with a score would displace the new primary.
+/// With a location constraint that prefers it, a member with the same score would displace the new primary.
 #[test]
-fn after_a_move_by_hand_no_other_member_has_a_score_before_the_first_monitor() {
+fn after_a_move_by_hand_the_new_primary_outranks_the_members_before_its_first_monitor() {
     let cluster = three();
     cluster.move_by_hand("pg02");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
+    cluster.act("pg03", "monitor").with(0);
     let scores = || ["pg01", "pg02", "pg03"].map(|it| cluster.value(it, "master-Postgresql"));
-    assert_eq!(scores(), ["-INFINITY", "100", "-INFINITY"]);
+    assert_eq!(scores(), ["-INFINITY", "999", "100"]);
     cluster.act("pg02", "monitor").with(8);
     settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 3");
     assert_eq!(scores(), ["100", "1000", "100"]);

@@ -74,6 +74,18 @@ fn the_first_commit_of_a_new_primary_survives_its_death() {
 }
 
 #[test]
+fn after_a_move_by_hand_a_new_primary_that_dies_at_once_yields_to_its_second_copy() {
+    let cluster = three("quorum");
+    cluster.move_by_hand("pg02");
+    demote(&cluster);
+    cluster.act("pg02", "promote").with(0);
+    cluster.crash("pg02");
+    cluster.act("pg02", "demote").with(0);
+    assert_eq!(cluster.value("pg02", "master-Postgresql"), "-INFINITY");
+    cluster.act("pg03", "promote").with(0);
+}
+
+#[test]
 fn an_old_primary_that_nobody_waits_for_starts_after_the_promotion() {
     let cluster = three("sync");
     cluster.move_to("pg02");

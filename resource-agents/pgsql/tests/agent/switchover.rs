@@ -62,7 +62,7 @@ fn after_a_move_by_hand_the_new_primary_has_the_best_score_before_its_first_moni
     cluster.act("pg02", "promote").with(0);
     assert_eq!(
         ["pg01", "pg02"].map(|it| cluster.value(it, "master-Postgresql")),
-        ["-INFINITY", "100"]
+        ["-INFINITY", "999"]
     );
     cluster.act("pg02", "monitor").with(8);
     cluster.follows_in_sync("pg02", "pg01");
