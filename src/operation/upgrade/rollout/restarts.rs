@@ -9,7 +9,7 @@ use crate::{
         rollout::{Rollout, Task},
     },
     operation::{
-        driver::pipeline::StepError,
+        driver::pipeline::{StepError, StepErrorKind},
         options::OperationOptions,
         progress::Progress,
         restart::{self, RestartOptions, Watcher, health::ClusterStatus, report::Halt},
@@ -129,9 +129,15 @@ impl Coordinator<'_> {
     pub(super) async fn await_pending(&self) -> Result<(), StepError> {
         let watcher = Watching { coordinator: self, returning: None };
         let context = self.with(self.options.clone());
-        restart::await_interrupted(self.pending_options(), &context, &watcher)
-            .await
-            .map_err(|it| StepError::failed(format!("{CANNOT_GO_ON}: {}", it.reason)))
+        let waited = restart::await_interrupted(self.pending_options(), &context, &watcher).await;
+        waited.map_err(|Halt { reason, exit, .. }| {
+            let words = format!("{CANNOT_GO_ON}: {reason}");
+            match exit {
+                Exit::Refused => self.refuse(words, "bring the node back, and run this again"),
+                Exit::Unreachable => StepError::new(StepErrorKind::Unanswered, words),
+                _ => StepError::failed(words),
+            }
+        })
     }
 
     /// Restarts each node at the usual port.
