@@ -7,7 +7,7 @@ use slog::{info, warn};
 
 use crate::{
     cib::{
-        Cib,
+        Cib, Node,
         attributes::AttributeError,
         claim::{DataStatus, Score, Status},
     },
@@ -126,14 +126,13 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
 ///
 /// The standbys keep their scores, so that the one with the second copy takes over at once if this node dies.
 async fn outrank_others(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
-    // This comes first, so a CIB that shows the other scores has this one too.
-    agent.attributes.set_score(&agent.node, Score::PROMOTED).await?;
-    let old = cib.others(&agent.node).filter(|it| it.score(agent.names()) >= Some(Score::PROMOTED));
-    let names = Vec::from_iter(old.map(|it| it.name.clone()));
-    for name in &names {
-        agent.attributes.set_score(name, Score::NEVER).await?;
+    let was_primary = |node: &&Node| node.score(agent.names()) >= Some(Score::PROMOTED);
+    for old in cib.others(&agent.node).filter(was_primary) {
+        agent.attributes.set_score(&old.name, Score::NEVER).await?;
     }
-    agent.attributes.confirm_unpromotable(&names, agent.share(4, SCORE_SHOWS)).await
+    // Pacemaker writes all nodes' values of an attribute together, so a CIB that shows this score has the earlier ones.
+    agent.attributes.set_score(&agent.node, Score::PROMOTED).await?;
+    agent.attributes.confirm_score(&agent.node, Score::PROMOTED, agent.share(4, SCORE_SHOWS)).await
 }
 
 /// Lets the WAL of the nodes decide if the claims are in doubt. Returns the CIB whose claims count then.

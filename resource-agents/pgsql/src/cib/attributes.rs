@@ -28,7 +28,7 @@ pub(crate) enum AttributeError {
     Cib(#[source] CibError),
     #[error("the CIB still allows the promotion of {nodes} after {limit:?}")]
     StillPromotable { nodes: String, limit: Duration },
-    #[error("the CIB has no promotion score for {node} after {limit:?}")]
+    #[error("the CIB does not show the new promotion score of {node} after {limit:?}")]
     NoScore { node: String, limit: Duration },
     #[error(transparent)]
     Unconfirmed(Unconfirmed),
@@ -169,13 +169,15 @@ impl<R: Run> Attributes<R> {
         Err(AttributeError::StillPromotable { nodes: left.join(", "), limit })
     }
 
-    /// Waits at most `limit` until the CIB shows that `node` has a promotion score.
+    /// Waits at most `limit` until the CIB shows that `node` has the promotion `score`.
     pub(crate) async fn confirm_score(
         &self,
         node: &str,
+        score: Score,
         limit: Duration,
     ) -> Result<(), AttributeError> {
-        let has = |cib: &Cib| cib.node(node).is_some_and(|node| node.score(&self.names).is_some());
+        let has =
+            |cib: &Cib| cib.node(node).and_then(|node| node.score(&self.names)) == Some(score);
         let cib = self.query_until(limit, has).await?;
         has(&cib).then_some(()).ok_or(AttributeError::NoScore { node: node.to_owned(), limit })
     }

@@ -225,7 +225,7 @@ pub(crate) async fn keep_role(agent: &Agent) {
         agent.show_score(Score::PRIMARY).await;
         own_address::restore_attributes(agent, &cib).await;
         let limit = agent.share(2, Duration::from_secs(10));
-        let confirmed = agent.attributes.confirm_score(&agent.node, limit).await;
+        let confirmed = agent.attributes.confirm_score(&agent.node, Score::PRIMARY, limit).await;
         agent.tolerate("promotion score", confirmed);
     }
 }
