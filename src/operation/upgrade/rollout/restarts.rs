@@ -133,7 +133,7 @@ impl Coordinator<'_> {
         waited.map_err(|Halt { reason, exit, .. }| {
             let words = format!("{CANNOT_GO_ON}: {reason}");
             match exit {
-                Exit::Refused => self.refuse(words, "bring the node back, and run this again"),
+                Exit::Refused => self.refuse(words, "remove the cause, and run this again"),
                 Exit::Unreachable => StepError::new(StepErrorKind::Unanswered, words),
                 _ => StepError::failed(words),
             }
