@@ -17,7 +17,7 @@ usual() {
 }
 
 # The names of the checks for which `pgcm doctor` has something to say.
-doubts() { in_node "${pg_nodes[0]}" pgcm doctor | grep -oE '\[[a-z-]+\]$' | sort -u || true; }
+doubts() { in_node "${pg_nodes[0]}" pgcm doctor | tee "$work_dir/doctor" | grep -oE '\[[a-z-]+\]$' | sort -u || true; }
 
 note_usual() {
   usual "$old_version" | sort > "$work_dir/usual"
@@ -30,7 +30,7 @@ is_as_before() {
     [ "$(as_postgres "$node" psql -XAtc "$version")" = "$new_version" ] || fail "psql on $node does not reach Postgres $new_version"
   done
   usual "$new_version" | sort | diff "$work_dir/usual" - || fail "the cluster is not as before the upgrade; see above"
-  ! doubts | grep -vxFf "$work_dir/doubts" || fail "doctor has new findings: $(in_node "${pg_nodes[0]}" pgcm doctor)"
+  ! doubts | grep -vxFf "$work_dir/doubts" || fail "doctor has new findings: $(cat "$work_dir/doctor")"
   say "the cluster is as before, with Postgres $new_version"
 }
 
