@@ -94,6 +94,8 @@ async fn a_server_that_pgbouncer_cannot_log_in_to_is_told_before_and_after_it_is
     eventually("the check names the standby", refuses).await;
     proxy.answers("/health", 200, "healthy").await;
     admit(&standby, &second, "trust").await;
+    eventually("it admits", async || connect(standby.port, "postgres").await.is_ok()).await;
+    assert!(!refuses().await, "the check must not wait for the next periodic test");
 
     admit(&primary, &first, "reject").await;
     let words = "PgBouncer cannot log in to pg01 (database app, user postgres: ";

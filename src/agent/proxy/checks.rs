@@ -115,16 +115,19 @@ impl Checks for ProxyChecks {
         findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
         // The node whose login has just been tried.
         let mut tried = None;
+        let mut refused = self.logins.borrow().clone();
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;
             let target = terms.target.as_deref().unwrap_or_default();
-            let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
+            let (pooled, still_refused, without_keys, seen, state, of_clients) = tokio::join!(
                 destinations.pooled_login(&self.consoles[0], target, terms.answer_within),
+                destinations.still_refused(&self.consoles[0], refused, target, terms.answer_within),
                 self.keys.outdated(),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
                 clients::findings(&self.consoles, |name| self.may_be_paused(name))
             );
+            refused = still_refused;
             findings.extend(of_clients);
             findings.extend(load_balancer::findings(&self.consoles));
             if let Some(own) = destinations.nodes.first().filter(|it| it.node == self.node) {
@@ -144,7 +147,6 @@ impl Checks for ProxyChecks {
         }
         findings.extend(following::edits(&self.proxy.borrow().edits));
         // A primary that PgBouncer cannot log in to is part of the health.
-        let refused = self.logins.borrow().clone();
         findings.extend(refused.untested.iter().map(untested));
         findings.extend(refused.by_standbys().filter(|(node, _)| tried != Some(node)).map(
             |(node, words)| {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
 use tokio::{
@@ -39,8 +40,10 @@ const LISTED: usize = 100;
 const CONSOLE_USER: &str = "pgbouncer";
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
-/// Time limit for the test query through a target's own PgBouncer. A failover waits for that test.
-const POOLED_LIMIT: Duration = Duration::from_secs(3);
+/// Time limit for a test of the target. A failover waits for that test.
+const TARGET_LIMIT: Duration = Duration::from_secs(3);
+/// Time limit for a test of another standby, which can only cause a warning.
+const OTHER_LIMIT: Duration = Duration::from_millis(500);
 
 impl Destinations {
     /// A finding unless the PgBouncer at `console` can log in to the passive cluster. Postgres checks its fence last.
@@ -53,8 +56,7 @@ impl Destinations {
     }
 
     /// Tests a query on a `target` that is reached through its own PgBouncer, which turns clients away or lets them
-    /// wait for `server_login_retry` after a restart of Postgres. `None` for other targets. It takes at most two thirds
-    /// of the time that the caller `waits`.
+    /// wait for `server_login_retry` after a restart of Postgres. `None` for other targets.
     pub(super) async fn pooled_login(
         &self,
         console: &Console,
@@ -63,10 +65,30 @@ impl Destinations {
     ) -> Option<Tried> {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
-        let limit = waits.map_or(POOLED_LIMIT, |it| POOLED_LIMIT.min(it / 3 * 2));
+        let limit = share(TARGET_LIMIT, waits);
         let tried =
             timeout(limit, self.login_now(console, node, Depth::Query(limit / 3 * 2))).await;
         Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {limit:.1?}")))))
+    }
+
+    /// `refused` without the standbys that accept the logins now. The periodic test may have met one during its restart.
+    pub(super) async fn still_refused(
+        &self,
+        console: &Console,
+        mut refused: Refused,
+        target: &str,
+        waits: Option<Duration>,
+    ) -> Refused {
+        let doubted = |it: &&Destination| refused.by_standbys().any(|(node, _)| node == it.node);
+        let tests = self.nodes.iter().filter(doubted).map(|to| async move {
+            let limit = share(if to.node == target { TARGET_LIMIT } else { OTHER_LIMIT }, waits);
+            let tried = timeout(limit, self.login_now(console, to, Depth::Login)).await;
+            matches!(tried, Ok(Ok(None))).then_some(&to.node)
+        });
+        for node in join_all(tests).await.into_iter().flatten() {
+            refused.reasons.remove(node);
+        }
+        refused
     }
 
     /// Tries the logins of the clients at `console` on the node `to`.
@@ -85,6 +107,11 @@ impl Destinations {
 
 /// The result of a login test: its finding, if any, or a finding that says why it could not run.
 type Tried = Result<Option<Finding>, Finding>;
+
+/// `limit`, or two thirds of the time that the caller `waits` if that is less.
+fn share(limit: Duration, waits: Option<Duration>) -> Duration {
+    waits.map_or(limit, |it| limit.min(it / 3 * 2))
+}
 
 /// The finding for a test of logins that could not run.
 pub(super) fn untested(why: impl Display) -> Finding {
