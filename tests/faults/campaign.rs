@@ -58,7 +58,7 @@ impl Campaign {
     /// Runs all rounds. Writes the results after each one, so that an interrupted campaign still has results.
     ///
     /// # Errors
-    /// If a fault could not be injected, or if the cluster could not be repaired.
+    /// If a fault could not be injected, or if the data is damaged in the end.
     pub(crate) async fn run(mut self) -> Result<Vec<Round>, String> {
         let count = if self.options.seeds.len() == 1 { self.options.rounds } else { 1 };
         let manager = self.options.manager;
@@ -90,8 +90,12 @@ impl Campaign {
             }
             let round = round?;
             println!("  {}", round.line());
+            let is_last = round.is_beyond_repair();
             rounds.push(round);
             self.write(&rounds)?;
+            if is_last {
+                return Ok(rounds);
+            }
         }
         // pg_rewind and moved WAL files could have caused silent damage.
         self.cluster.has_sound_data().await?;
@@ -138,7 +142,7 @@ impl Campaign {
             Err(why) => (String::new(), Some(why)),
         };
         let logs = self.results().join(format!("{seed}-before-repair"));
-        let recovery = recover::whole(&self.cluster, &logs).await?;
+        let recovery = recover::whole(&self.cluster, &logs).await;
         let flows = ledger.flows(hang_limit()).await;
         let until = self.clock.elapsed();
         let writes = ledger.stop().await;

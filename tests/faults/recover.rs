@@ -24,13 +24,10 @@ const COMMAND: Duration = Duration::from_secs(30);
 
 /// Waits until the cluster is healthy, and starts machines that were fenced, as a data centre would. Does
 /// nothing else until the limit is over. Before a repair can bury the cause, it saves the logs in `logs`.
-///
-/// # Errors
-/// If nothing that an operator could do repaired it.
-pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Result<Recovery, String> {
+pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Recovery {
     let begun = Instant::now();
     let Some(mut broken) = whole_within(cluster, RECOVERY * hang_limit()).await else {
-        return Ok(Recovery::ByItself(begun.elapsed()));
+        return Recovery::ByItself(begun.elapsed());
     };
     let (view, cleanup) = match has_patroni() {
         true => ("patronictl list", "systemctl restart patroni"),
@@ -51,10 +48,11 @@ pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Result<Recovery, St
             }
         }
         if whole_within(cluster, RECOVERY * hang_limit()).await.is_none() {
-            return Ok(Recovery::ByHand { broken, repair });
+            return Recovery::ByHand { broken, repair: Some(repair) };
         }
     }
-    Err(format!("neither a cleanup nor a power cycle brings the cluster back: {broken}"))
+    // So ends a round that has lost commits, because the agent does not rewind the node that has them.
+    Recovery::ByHand { broken, repair: None }
 }
 
 /// Returns what is missing when `limit` is over. Returns `None` as soon as nothing is missing.

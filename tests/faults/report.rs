@@ -12,8 +12,8 @@ use crate::{seed::Seed, verdict::Verdict};
 pub(crate) enum Recovery {
     /// Without help. The time counts from the end of the fault.
     ByItself(Duration),
-    /// What was still broken at the limit, and what helped.
-    ByHand { broken: String, repair: &'static str },
+    /// What was still broken at the limit, and what helped, if anything did.
+    ByHand { broken: String, repair: Option<&'static str> },
 }
 
 #[derive(Debug)]
@@ -68,6 +68,11 @@ impl Round {
         }
     }
 
+    /// Whether the cluster is still broken, so that no round can follow.
+    pub(crate) fn is_beyond_repair(&self) -> bool {
+        matches!(self.recovery, Recovery::ByHand { repair: None, .. })
+    }
+
     /// The fault struck, nothing was lost, clients could commit again, and the cluster recovered
     /// without manual action.
     pub(crate) fn went_well(&self) -> bool {
@@ -97,6 +102,7 @@ impl Round {
         let _ = match &self.recovery {
             Recovery::ByItself(after) => write!(line, "whole by itself after {}", seconds(*after)),
             Recovery::ByHand { broken, repair } => {
+                let repair = repair.unwrap_or("no repair");
                 write!(line, "NOT whole by itself ({repair} helped): {}", first_line(broken))
             }
         };
@@ -240,7 +246,7 @@ mod tests {
     #[test]
     fn the_table_has_a_row_for_each_fault_and_one_for_all() {
         let mut rounds = vec![round("b", 500, 0), round("a", 4_000, 2), round("a", 2_000, 0)];
-        rounds[1].recovery = Recovery::ByHand { broken: "x".to_owned(), repair: "a reboot" };
+        rounds[1].recovery = Recovery::ByHand { broken: "x".to_owned(), repair: Some("a reboot") };
         rounds[2].lost_later = 1;
         let table = table(&rounds);
         let lines: Vec<&str> = table.lines().skip(2).collect();
