@@ -121,7 +121,7 @@ impl Checks for ProxyChecks {
             let target = terms.target.as_deref().unwrap_or_default();
             let (pooled, still_refused, without_keys, seen, state, of_clients) = tokio::join!(
                 destinations.pooled_login(&self.consoles[0], target, terms.answer_within),
-                destinations.still_refused(&self.consoles[0], refused, target, terms.answer_within),
+                destinations.still_refused(&self.consoles[0], refused, terms.answer_within),
                 self.keys.outdated(),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),

@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// Time between two login tests after a node began to refuse logins. A server that restarts refuses them for a moment,
 /// so only the second failure counts.
 const AGAIN: Duration = Duration::from_secs(5);
-/// How many login tests in a row use the short interval [`AGAIN`]. A node can be down for days.
+/// How many login tests in a row use the short interval [`AGAIN`] for a standby, which can be down for days.
 const QUICK: usize = 12;
 /// How many pairs of database and user are tried.
 const MOST: usize = 8;
@@ -40,10 +40,10 @@ const LISTED: usize = 100;
 const CONSOLE_USER: &str = "pgbouncer";
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
-/// Time limit for a test of the target. A failover waits for that test.
-const TARGET_LIMIT: Duration = Duration::from_secs(3);
-/// Time limit for a test of another standby, which can only cause a warning.
-const OTHER_LIMIT: Duration = Duration::from_millis(500);
+/// Time limit for the test query through a target's own PgBouncer. A failover waits for that test.
+const POOLED_LIMIT: Duration = Duration::from_secs(3);
+/// Time limit for the test that a check repeats. A standby that does not answer delays each check this long.
+const REPEAT_LIMIT: Duration = Duration::from_millis(1500);
 
 impl Destinations {
     /// A finding unless the PgBouncer at `console` can log in to the passive cluster. Postgres checks its fence last.
@@ -65,7 +65,7 @@ impl Destinations {
     ) -> Option<Tried> {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
-        let limit = share(TARGET_LIMIT, waits);
+        let limit = share(POOLED_LIMIT, waits);
         let tried =
             timeout(limit, self.login_now(console, node, Depth::Query(limit / 3 * 2))).await;
         Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {limit:.1?}")))))
@@ -76,14 +76,20 @@ impl Destinations {
         &self,
         console: &Console,
         mut refused: Refused,
-        target: &str,
         waits: Option<Duration>,
     ) -> Refused {
         let doubted = |it: &&Destination| refused.by_standbys().any(|(node, _)| node == it.node);
         let tests = self.nodes.iter().filter(doubted).map(|to| async move {
-            let limit = share(if to.node == target { TARGET_LIMIT } else { OTHER_LIMIT }, waits);
-            let tried = timeout(limit, self.login_now(console, to, Depth::Login)).await;
-            matches!(tried, Ok(Ok(None))).then_some(&to.node)
+            let test = async {
+                Clients::of(console)
+                    .await
+                    .ok()?
+                    .log_in(to, &self.placement, Depth::Login)
+                    .await
+                    .ok()
+            };
+            let answer = timeout(share(REPEAT_LIMIT, waits), test).await.ok().flatten();
+            (answer == Some(Answer::Accepts)).then_some(&to.node)
         });
         for node in join_all(tests).await.into_iter().flatten() {
             refused.reasons.remove(node);
@@ -94,8 +100,8 @@ impl Destinations {
     /// Tries the logins of the clients at `console` on the node `to`.
     async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {
         let clients = Clients::of(console).await.map_err(|it| untested(chain(&it)))?;
-        let why = clients.refusal(to, &self.placement, depth).await;
-        Ok(why.map_err(|it| untested(chain(&it)))?.map(|why| {
+        let answer = clients.log_in(to, &self.placement, depth).await;
+        Ok(answer.map_err(|it| untested(chain(&it)))?.refusal().map(|why| {
             if depth != Depth::Login && login::has_no_server(&why) {
                 takes_no_clients(&to.node, &why)
             } else {
@@ -189,13 +195,15 @@ impl Logins {
             let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
+            // The health has failed then, and that refuses operations until a test has passed.
+            let is_primary = failed.contains_key(&primary);
             self.report(&refused, Refused { primary, reasons, ..found });
             // The client that brings a key may be gone before the next failover.
             self.keys.outdated().await;
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;
-            let is_quick = !suspected.is_empty() && failures <= QUICK;
+            let is_quick = is_primary || !suspected.is_empty() && failures <= QUICK;
             // A new primary does not wake this: the machine has more important work then.
             sleep(if is_quick { AGAIN } else { INTERVAL }).await;
         }
@@ -228,7 +236,11 @@ impl Logins {
         found.needed =
             to.nodes.first().map(|it| clients.needed(&it.files, &to.placement)).unwrap_or_default();
         for destination in &to.nodes {
-            match clients.refusal(destination, &to.placement, Depth::Login).await {
+            match clients
+                .log_in(destination, &to.placement, Depth::Login)
+                .await
+                .map(Answer::refusal)
+            {
                 Ok(why) => found.reasons.extend(why.map(|why| (destination.node.clone(), why))),
                 Err(error) => {
                     info!(self.log, "cannot test whether PgBouncer can log in to a node";
@@ -239,6 +251,22 @@ impl Logins {
             }
         }
         found
+    }
+}
+
+/// What the logins of PgBouncer's clients have shown about a node.
+#[derive(Debug, PartialEq, Eq)]
+enum Answer {
+    Accepts,
+    /// Clients cannot work with it, for this reason.
+    Refuses(String),
+    /// No login has worked, and none has failed in a way that counts. They were guessed, or the server was full.
+    Unclear,
+}
+
+impl Answer {
+    fn refusal(self) -> Option<String> {
+        if let Self::Refuses(why) = self { Some(why) } else { None }
     }
 }
 
@@ -292,13 +320,13 @@ impl<'a> Clients<'a> {
         if pools.len() > LISTED { Vec::new() } else { pools.into_iter().map(real).collect() }
     }
 
-    /// Why clients cannot work with `destination`, if that is so.
-    async fn refusal(
+    /// Tries the logins of the clients on `destination`.
+    async fn log_in(
         &self,
         destination: &Destination,
         placement: &Placement,
         depth: Depth,
-    ) -> Result<Option<String>, SandboxError> {
+    ) -> Result<Answer, SandboxError> {
         let follows = |login: &Login| placement.follows(&login.database);
         let connected = self.pools.iter().filter(|pool| pool.has_clients()).map(Login::from);
         let mut logins: Vec<Login> = connected.filter(follows).take(MOST).collect();
@@ -316,18 +344,24 @@ impl<'a> Clients<'a> {
         let mut outcomes =
             login::attempt(self.console, &destination.files, &self.settings, &logins, depth)
                 .await?;
+        let has_worked = outcomes.contains(&Outcome::Works);
         // The query may work in only some databases.
         if outcomes[own..].contains(&Outcome::Works) {
             outcomes.truncate(own);
         }
-        Ok(logins.iter().zip(outcomes).find_map(|(login, outcome)| match outcome {
+        let why = logins.iter().zip(&outcomes).find_map(|(login, outcome)| match outcome {
             Outcome::Unreachable(why) => Some(format!("{login}: {why}")),
             // This user may have no business in this database.
             Outcome::Refused(why) if !is_guess || login.user == STRANGER => {
                 Some(format!("{login}: {why}"))
             }
             _ => None,
-        }))
+        });
+        Ok(match why {
+            Some(why) => Answer::Refuses(why),
+            None if has_worked => Answer::Accepts,
+            None => Answer::Unclear,
+        })
     }
 }
 
