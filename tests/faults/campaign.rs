@@ -56,9 +56,10 @@ impl Campaign {
     }
 
     /// Runs all rounds. Writes the results after each one, so that an interrupted campaign still has results.
+    /// Ends early, without the test for damaged data, if the cluster is beyond repair.
     ///
     /// # Errors
-    /// If a fault could not be injected, or if the data is damaged in the end.
+    /// If a round cannot begin, the results cannot be written, or the data is damaged in the end.
     pub(crate) async fn run(mut self) -> Result<Vec<Round>, String> {
         let count = if self.options.seeds.len() == 1 { self.options.rounds } else { 1 };
         let manager = self.options.manager;

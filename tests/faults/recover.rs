@@ -51,7 +51,7 @@ pub(crate) async fn whole(cluster: &Cluster, logs: &Path) -> Recovery {
             return Recovery::ByHand { broken, repair: Some(repair) };
         }
     }
-    // So ends a round that has lost commits, because the agent does not rewind the node that has them.
+    // One cause is lost commits: the resource agent does not rewind the node that has them.
     Recovery::ByHand { broken, repair: None }
 }
 
