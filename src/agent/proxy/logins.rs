@@ -195,15 +195,15 @@ impl Logins {
             let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
-            // The health has failed then, and that refuses operations until a test has passed.
-            let is_primary = failed.contains_key(&primary);
+            // While the primary refuses logins, the proxy is unhealthy and operations are refused.
+            let primary_refuses = failed.contains_key(&primary);
             self.report(&refused, Refused { primary, reasons, ..found });
             // The client that brings a key may be gone before the next failover.
             self.keys.outdated().await;
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;
-            let is_quick = is_primary || !suspected.is_empty() && failures <= QUICK;
+            let is_quick = primary_refuses || !suspected.is_empty() && failures <= QUICK;
             // A new primary does not wake this: the machine has more important work then.
             sleep(if is_quick { AGAIN } else { INTERVAL }).await;
         }
@@ -260,7 +260,7 @@ enum Answer {
     Accepts,
     /// Clients cannot work with it, for this reason.
     Refuses(String),
-    /// No login has worked, and none has failed in a way that counts. They were guessed, or the server was full.
+    /// The logins prove nothing: a guessed one was refused, or the server was full.
     Unclear,
 }
 
@@ -357,9 +357,10 @@ impl<'a> Clients<'a> {
             }
             _ => None,
         });
+        let is_any_refused = outcomes.iter().any(|it| matches!(it, Outcome::Refused(_)));
         Ok(match why {
             Some(why) => Answer::Refuses(why),
-            None if has_worked => Answer::Accepts,
+            None if has_worked && !is_any_refused => Answer::Accepts,
             None => Answer::Unclear,
         })
     }
