@@ -92,8 +92,8 @@ impl ProxyChecks {
 
 #[tonic::async_trait]
 impl Checks for ProxyChecks {
-    /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
-    /// a start, two seconds.
+    /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles and of
+    /// the login tests or, after a start, two seconds.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
         if terms.target.as_deref() == Some(UPGRADE_TARGET) {
             return Vec::from_iter(self.destinations.borrow().fixed(&self.node));

@@ -13,13 +13,16 @@ use tokio::{
 use crate::{
     agent::{
         pause::PauseStatus,
-        proxy::destinations::{Destination, Destinations, Placement},
+        proxy::{
+            destinations::{Destination, Destinations, Placement},
+            login_answer::{Answer, Failure},
+        },
     },
     model::{Check, Finding, Login, STRANGER},
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
-        login::{self, Depth, Outcome, SETTINGS},
+        login::{self, Depth, SETTINGS},
         sandbox::SandboxError,
         secrets::Keys,
         shown::{NOT_TEXT, Pool},
@@ -78,18 +81,13 @@ impl Destinations {
         mut refused: Refused,
         waits: Option<Duration>,
     ) -> Refused {
-        let doubted = |it: &&Destination| refused.by_standbys().any(|(node, _)| node == it.node);
-        let tests = self.nodes.iter().filter(doubted).map(|to| async move {
-            let test = async {
-                Clients::of(console)
-                    .await
-                    .ok()?
-                    .log_in(to, &self.placement, Depth::Login)
-                    .await
-                    .ok()
-            };
-            let answer = timeout(share(REPEAT_LIMIT, waits), test).await.ok().flatten();
-            (answer == Some(Answer::Accepts)).then_some(&to.node)
+        let tests = self.nodes.iter().filter(|it| it.node != refused.primary).filter_map(|to| {
+            let earlier = refused.reasons.get(&to.node)?;
+            Some(async move {
+                let test = self.answer_now(console, to, Depth::Login);
+                let answer = timeout(share(REPEAT_LIMIT, waits), test).await.ok()?.ok()?;
+                answer.disproves(earlier).then_some(&to.node)
+            })
         });
         for node in join_all(tests).await.into_iter().flatten() {
             refused.reasons.remove(node);
@@ -97,11 +95,20 @@ impl Destinations {
         refused
     }
 
-    /// Tries the logins of the clients at `console` on the node `to`.
-    async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {
+    /// Tries the logins of the clients at `console` on the node `to`. The finding says why that was not possible.
+    async fn answer_now(
+        &self,
+        console: &Console,
+        to: &Destination,
+        depth: Depth,
+    ) -> Result<Answer, Finding> {
         let clients = Clients::of(console).await.map_err(|it| untested(chain(&it)))?;
-        let answer = clients.log_in(to, &self.placement, depth).await;
-        Ok(answer.map_err(|it| untested(chain(&it)))?.refusal().map(|why| {
+        clients.try_on(to, &self.placement, depth).await.map_err(|it| untested(chain(&it)))
+    }
+
+    /// The same, with a finding if the logins fail.
+    async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {
+        Ok(self.answer_now(console, to, depth).await?.failure.map(|Failure { why, .. }| {
             if depth != Depth::Login && login::has_no_server(&why) {
                 takes_no_clients(&to.node, &why)
             } else {
@@ -146,7 +153,7 @@ pub struct Refused {
     /// Name of the primary.
     primary: String,
     /// Why the login fails, by the name of the node.
-    reasons: BTreeMap<String, String>,
+    reasons: BTreeMap<String, Failure>,
     /// Why the last test could not run.
     pub untested: Option<String>,
     /// The logins that clients need, with the names that their databases have in Postgres.
@@ -157,13 +164,13 @@ impl Refused {
     /// Why clients cannot work with the primary, if that is so, and it has not moved since the test.
     pub fn by_primary(&self, now: &Destinations) -> Option<String> {
         now.nodes.first().filter(|it| it.node == self.primary)?;
-        self.reasons.get(&self.primary).map(|why| refusal(&self.primary, why))
+        self.reasons.get(&self.primary).map(|it| refusal(&self.primary, &it.why))
     }
 
     /// The standbys with which clients could not work as the primary, and why.
     pub fn by_standbys(&self) -> impl Iterator<Item = (&str, String)> {
         let standbys = self.reasons.iter().filter(|(node, _)| **node != self.primary);
-        standbys.map(|(node, why)| (node.as_str(), refusal(node, why)))
+        standbys.map(|(node, it)| (node.as_str(), refusal(node, &it.why)))
     }
 }
 
@@ -212,7 +219,7 @@ impl Logins {
     /// Publishes the result of a test, and logs the nodes that have begun or ceased to refuse.
     fn report(&self, refused: &watch::Sender<Refused>, now: Refused) {
         let before = refused.borrow().clone();
-        for (node, why) in &now.reasons {
+        for (node, Failure { why, .. }) in &now.reasons {
             if !before.reasons.contains_key(node) {
                 warn!(self.log, "PgBouncer cannot log in to a node"; "event" => "proxy.login.fail",
                     "node" => node, "error" => why);
@@ -236,12 +243,10 @@ impl Logins {
         found.needed =
             to.nodes.first().map(|it| clients.needed(&it.files, &to.placement)).unwrap_or_default();
         for destination in &to.nodes {
-            match clients
-                .log_in(destination, &to.placement, Depth::Login)
-                .await
-                .map(Answer::refusal)
-            {
-                Ok(why) => found.reasons.extend(why.map(|why| (destination.node.clone(), why))),
+            match clients.try_on(destination, &to.placement, Depth::Login).await {
+                Ok(Answer { failure, .. }) => {
+                    found.reasons.extend(failure.map(|it| (destination.node.clone(), it)));
+                }
                 Err(error) => {
                     info!(self.log, "cannot test whether PgBouncer can log in to a node";
                         "event" => "proxy.login.skip", "node" => &destination.node,
@@ -251,22 +256,6 @@ impl Logins {
             }
         }
         found
-    }
-}
-
-/// What the logins of PgBouncer's clients have shown about a node.
-#[derive(Debug, PartialEq, Eq)]
-enum Answer {
-    Accepts,
-    /// Clients cannot work with it, for this reason.
-    Refuses(String),
-    /// The logins prove nothing: a guessed one was refused, or the server was full.
-    Unclear,
-}
-
-impl Answer {
-    fn refusal(self) -> Option<String> {
-        if let Self::Refuses(why) = self { Some(why) } else { None }
     }
 }
 
@@ -321,7 +310,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Tries the logins of the clients on `destination`.
-    async fn log_in(
+    async fn try_on(
         &self,
         destination: &Destination,
         placement: &Placement,
@@ -337,32 +326,13 @@ impl<'a> Clients<'a> {
             let guess = |user: &String| Login { database: database.clone(), user: user.clone() };
             logins.extend(likely_clients(&self.users).take(MOST).map(guess));
         }
-        let own = logins.len();
         // A wrong guess would itself be remembered as a failed login.
         let depth = if is_guess { Depth::Login } else { depth };
         logins.extend(self.lookups(&destination.files).filter(follows).take(LOOKUPS));
-        let mut outcomes =
+        let outcomes =
             login::attempt(self.console, &destination.files, &self.settings, &logins, depth)
                 .await?;
-        let has_worked = outcomes.contains(&Outcome::Works);
-        // The query may work in only some databases.
-        if outcomes[own..].contains(&Outcome::Works) {
-            outcomes.truncate(own);
-        }
-        let why = logins.iter().zip(&outcomes).find_map(|(login, outcome)| match outcome {
-            Outcome::Unreachable(why) => Some(format!("{login}: {why}")),
-            // This user may have no business in this database.
-            Outcome::Refused(why) if !is_guess || login.user == STRANGER => {
-                Some(format!("{login}: {why}"))
-            }
-            _ => None,
-        });
-        let is_any_refused = outcomes.iter().any(|it| matches!(it, Outcome::Refused(_)));
-        Ok(match why {
-            Some(why) => Answer::Refuses(why),
-            None if has_worked && !is_any_refused => Answer::Accepts,
-            None => Answer::Unclear,
-        })
+        Ok(Answer::of(&logins, &outcomes, is_guess))
     }
 }
 
@@ -384,7 +354,8 @@ mod tests {
 
     #[test]
     fn the_refusal_of_a_former_primary_says_nothing_about_its_successor() {
-        let reasons = [("pg01".to_owned(), "it is down".to_owned())].into();
+        let failure = Failure { why: "it is down".to_owned(), is_refusal: false };
+        let reasons = [("pg01".to_owned(), failure)].into();
         let refused = Refused { primary: "pg01".to_owned(), reasons, ..Refused::default() };
         for (node, is_refused) in [("pg01", true), ("pg02", false)] {
             let files = Files::of("/ini".as_ref(), &[("/ini".into(), String::new())].into())

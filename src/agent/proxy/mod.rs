@@ -14,6 +14,7 @@ pub mod install;
 pub mod limits;
 pub(crate) mod lines;
 mod lockout;
+mod login_answer;
 pub(crate) mod login_check;
 pub mod logins;
 pub mod lost;
