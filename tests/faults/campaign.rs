@@ -8,7 +8,7 @@ use std::{
 
 use pgcm_system::clock;
 use pgcm_testing::hang_limit;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     docker::{
@@ -221,8 +221,14 @@ impl Campaign {
                     ended = failover.ends() => ended,
                     never = self.keeps_on() => match never {},
                 };
-                // It had begun when it was held, so it cannot have refused to begin.
-                assert!([0, 6, 7].contains(&code), "the switchover ended with {code}: {report}");
+                // It had begun when it was held, so it cannot have refused to begin. But without etcd, a
+                // failover that has not held anybody yet just ends.
+                let may_be_unanswered =
+                    step == "pause" && strike.fault.may_silence_etcd() && has_held_nobody(&report);
+                assert!(
+                    [0, 6, 7].contains(&code) || code == 3 && may_be_unanswered,
+                    "the switchover ended with {code}: {report}"
+                );
                 let name = strike.fault.name();
                 Ok(format!(
                     "{name} on {node} in the step {step} of a switchover (exit code {code})"
@@ -294,4 +300,10 @@ impl Campaign {
 /// Returns the primary and the two standbys.
 async fn roles(cluster: &Cluster) -> Result<Roles, String> {
     Roles::of(&cluster.status_if_any().await?)
+}
+
+/// Whether the `report` of a failover says that it has held no client.
+fn has_held_nobody(report: &str) -> bool {
+    let report: Value = serde_json::from_str(report).unwrap_or_default();
+    report.get("clients_held_ms").is_some_and(Value::is_null)
 }

@@ -162,6 +162,21 @@ impl Fault {
         )
     }
 
+    /// Whether etcd may have to elect a new leader after this fault, and answers nobody meanwhile.
+    pub(crate) fn may_silence_etcd(self) -> bool {
+        matches!(
+            self,
+            Self::KillEtcd
+                | Self::StopEtcd
+                | Self::CutEtcd
+                | Self::KillContainer
+                | Self::PauseContainer
+                | Self::Partition
+                | Self::DropIncoming
+                | Self::DropOutgoing
+        )
+    }
+
     /// The longest time in which no client may be able to commit. The playground on two cores needs half of
     /// it. docs/concepts/benchmarks.md#faults has the numbers.
     pub(crate) fn outage(self, hold: Duration, manager: Manager) -> Duration {
