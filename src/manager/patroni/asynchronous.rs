@@ -126,16 +126,20 @@ impl PatroniManager {
     }
 
     /// Whether the Postgres of a member starts, as that of the old primary does after a move. If the mode went off now, its
-    /// Patroni would never write the operator's names, also not at a later promotion.
+    /// Patroni would not write the operator's names, and [`standby_names`](super::standby_names) would have to reload it.
     ///
-    /// A server that is about to start counts only `until` then. Without a leader, none counts.
+    /// A server that is about to start, or whose Patroni is silent, counts only `until` then. Without a leader, none counts.
     async fn is_a_member_starting(&self, until: &str) -> Result<bool, PatroniError> {
         let cluster = self.api.cluster().await?;
         for member in cluster.members.iter().filter(|_| !leaders(&cluster).is_empty()) {
-            // The store learns of a new state only in the member's next cycle.
-            match self.api.other(&member.api_url, BRIEF).await.unwrap_or_default().state.as_str() {
-                "starting" => return Ok(true),
-                "stopping" | "stopped" | "restarting" if !clock::is_over(Some(until)) => {
+            // The store learns of a new state only in the member's next cycle. But a member whose Postgres starts may
+            // answer late.
+            let own = self.api.other(&member.api_url, BRIEF).await;
+            match own.as_ref().map_or(&member.state, |it| &it.state).as_str() {
+                "starting" if own.is_ok() => return Ok(true),
+                "starting" | "stopping" | "stopped" | "restarting"
+                    if !clock::is_over(Some(until)) =>
+                {
                     return Ok(true);
                 }
                 _ => {}

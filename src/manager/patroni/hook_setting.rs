@@ -46,7 +46,7 @@ pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String
     })
 }
 
-/// What the member's own files say about the hook. Finding them takes long next to many processes, so they are remembered.
+/// What the member's own files say. Finding them takes long next to many processes, so they are remembered.
 #[derive(Default)]
 pub(super) struct OwnFiles {
     settings: Mutex<Option<(Instant, Option<Settings>)>>,
@@ -55,10 +55,14 @@ pub(super) struct OwnFiles {
 }
 
 impl OwnFiles {
-    fn settings(&self, api: &Api) -> Option<Settings> {
+    pub(super) fn settings(&self, api: &Api) -> Option<Settings> {
         let mut known = self.settings.lock();
         known.take_if(|(read, _)| read.elapsed() >= MEMORY);
         known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.clone()
+    }
+
+    pub(super) fn forget_settings(&self) {
+        *self.settings.lock() = None;
     }
 
     /// A suggestion if the member with this `api` does not run the command.

@@ -26,6 +26,7 @@ mod self_fencing;
 mod settings;
 mod setup;
 mod shortcut;
+mod standby_names;
 #[cfg(test)]
 mod tests;
 mod turn;

@@ -68,8 +68,8 @@ pub(super) fn overdue(cluster: &Cluster, now: &Dynamic) -> Option<String> {
                 .to_owned()
         }
         Some(member) => format!(
-            "Postgres on {} is still starting, and would not get your synchronous_standby_names; wait for it, or stop \
-             Patroni there",
+            "Postgres on {} is still starting, and would miss the return of your synchronous_standby_names; wait for it, \
+             or stop Patroni there",
             member.name
         ),
         None => return None,

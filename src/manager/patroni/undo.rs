@@ -13,7 +13,7 @@ use crate::{
             PatroniManager,
             answers::BeforeStrict,
             api::{Api, PatroniError},
-            restore, shortcut,
+            restore, shortcut, standby_names,
         },
     },
     model::{Attempt, FAILOVER, LOCK},
@@ -45,7 +45,7 @@ pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
             }
         }
     };
-    tokio::join!(strictness, mode);
+    tokio::join!(strictness, mode, standby_names::run(&manager, context.clone()));
 }
 
 /// Restores `synchronous_mode_strict` and `synchronous_node_count`, and removes what a restore has left.

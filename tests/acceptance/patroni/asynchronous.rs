@@ -3,7 +3,7 @@
 use pgcm_testing::{equal, eventually, hang_limit};
 use serde_json::{Value, json};
 
-use super::patch;
+use super::{members_use, patch};
 use crate::{
     CLIENTS,
     docker::{
@@ -111,9 +111,13 @@ async fn a_target_that_lags_or_is_cut_off_during_the_move_loses_nothing() {
     }
 }
 
-async fn has_own_names(cluster: &Cluster, node: &str) {
+fn set_names(names: Option<&str>) -> String {
+    patch(&json!({"postgresql": {"parameters": {"synchronous_standby_names": names}}}))
+}
+
+async fn has_names(cluster: &Cluster, node: &str, expected: &str) {
     let names = async || cluster.ask_postgres(node, "SHOW synchronous_standby_names").await;
-    eventually(&format!("{node} has the names"), async || equal(names().await, OWN_NAMES)).await;
+    eventually(&format!("{node} has the names"), async || equal(names().await, expected)).await;
 }
 
 /// Patroni keeps such a setting while its mode is off, and so must a move.
@@ -121,14 +125,11 @@ async fn has_own_names(cluster: &Cluster, node: &str) {
 async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named() {
     let cluster = Cluster::whole().await;
     let (_mode, _) = asynchronous(&cluster).await;
-    let set = |names: Value| {
-        patch(&json!({"postgresql": {"parameters": {"synchronous_standby_names": names}}}))
-    };
-    let _names = cluster.afterwards("pg01", &set(Value::Null));
-    let before = cluster.shell("pg01", &set(json!(OWN_NAMES))).await;
+    let _names = cluster.afterwards("pg01", &set_names(None));
+    let before = cluster.shell("pg01", &set_names(Some(OWN_NAMES))).await;
     let before: Value = serde_json::from_str(&before).unwrap();
     let old = cluster.primary().await;
-    has_own_names(&cluster, old).await;
+    has_names(&cluster, old, OWN_NAMES).await;
     let target = NODES.into_iter().find(|node| *node != old).unwrap();
     let load = Load::start(&cluster, CLIENTS).await;
     load.every_client_commits().await;
@@ -157,7 +158,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
     drop(connect);
     cluster.becomes_whole().await;
     becomes(&cluster, target, &before).await;
-    has_own_names(&cluster, target).await;
+    has_names(&cluster, target, OWN_NAMES).await;
     load.flows().await;
     assert_eq!(load.stop().await.lost(&cluster).await, 0);
 
@@ -172,7 +173,49 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
         assert_eq!(during["synchronous_mode_strict"], true, "{during}");
         becomes(&cluster, cluster.primary().await, &before).await;
         for node in NODES {
-            has_own_names(&cluster, node).await;
+            has_names(&cluster, node, OWN_NAMES).await;
+        }
+    }
+}
+
+/// The names change like that whenever pgcm switches the mode off, and a member may start at any moment.
+#[tokio::test]
+async fn a_member_gets_the_names_that_have_changed_while_its_postgres_started() {
+    let cluster = Cluster::whole().await;
+    let (_mode, _) = asynchronous(&cluster).await;
+    let standby = others(cluster.primary().await)[0];
+    let since = cluster.shell(standby, "printf @$(date +%s)").await;
+
+    // A standby asks its archive for the next timeline before it accepts connections.
+    let waits = "while [ -e /run/slow-archive ]; do sleep 0.1; done; false";
+    let restore = |it: Value| patch(&json!({"postgresql": {"recovery_conf": it}}));
+    let _archive = cluster.afterwards("pg01", &restore(Value::Null));
+    cluster.shell("pg01", &restore(json!({"restore_command": waits}))).await;
+    members_use(&cluster, "/postgresql/recovery_conf/restore_command", &json!(waits)).await;
+    let _names = cluster.afterwards("pg01", &set_names(None));
+    let ask = "curl -s -m 5 localhost:8008/patroni | jq -j .state";
+    let state = async || cluster.try_shell(standby, ask).await.stdout;
+    let count = format!(
+        "journalctl --sync; journalctl -u pgcm-supervise --since {since} | grep -c patroni.names.reload"
+    );
+
+    let stop = "kill -INT $(head -n 1 /var/lib/postgresql/*/main/postmaster.pid)";
+    let crash = "kill -KILL $(runuser -u postgres -- psql -XAtc \
+        \"SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'\")";
+    for (reloads, end, names) in [("1", stop, OWN_NAMES), ("2", crash, "FIRST 1 (*)")] {
+        cluster.becomes_whole().await;
+        let starts = cluster.afterwards(standby, "rm /run/slow-archive");
+        cluster.shell(standby, &format!("touch /run/slow-archive; {end}")).await;
+        eventually("its Postgres starts", async || equal(state().await, "starting")).await;
+        cluster.shell("pg01", &set_names(Some(names))).await;
+        members_use(&cluster, "/postgresql/parameters/synchronous_standby_names", &json!(names))
+            .await;
+        assert_eq!(state().await, "starting");
+        drop(starts);
+        for node in NODES {
+            has_names(&cluster, node, names).await;
+            let expected = if node == standby { reloads } else { "0" };
+            assert_eq!(cluster.try_shell(node, &count).await.stdout.trim(), expected, "on {node}");
         }
     }
 }

@@ -59,6 +59,16 @@ impl Postgres {
         self.all("say what its standbys have flushed", CONFIRMING, &[(&flushed, Type::INT8)]).await
     }
 
+    /// The `synchronous_standby_names` that the server has read in `postgresql.conf` itself, not in a file that this
+    /// includes. Empty if it has read none there. `None` if `ALTER SYSTEM` or the command line hides it.
+    pub async fn standby_names_in_main_file(&self) -> Result<Option<String>, PostgresError> {
+        const NAMES: &str = "
+            SELECT CASE WHEN sourcefile = (SELECT setting FROM pg_settings WHERE name = 'config_file') THEN setting
+                        WHEN source = 'default' OR sourcefile NOT LIKE '%/postgresql.auto.conf' THEN '' END AS names
+              FROM pg_settings WHERE name = 'synchronous_standby_names'";
+        self.one("say which standbys its file names", NAMES).await
+    }
+
     pub async fn commits(&self) -> Result<Commits, PostgresError> {
         self.one("say what commits wait for", COMMITS).await
     }

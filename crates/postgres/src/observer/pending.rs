@@ -64,6 +64,14 @@ impl Postgres {
         self.one("say when it started", STARTED).await
     }
 
+    /// The same, but the crash of a backend is a start too. The postmaster survives that.
+    pub async fn last_start_unix_ms(&self) -> Result<u64, PostgresError> {
+        const LAST_START: &str = "
+            SELECT (extract(epoch FROM COALESCE(max(backend_start), pg_postmaster_start_time())) * 1000)::bigint
+              FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        self.one("say when it started", LAST_START).await
+    }
+
     /// How long ago the last checkpoint of this primary ended. `None` if the server is on another machine.
     pub async fn since_checkpoint(&self) -> Option<Duration> {
         let age = |data: &Path| {

@@ -213,8 +213,13 @@ impl Api {
 
     /// Makes the member read its own files again, now.
     pub(super) async fn reload(&self) -> Result<(), PatroniError> {
-        self.order("/reload", &json!({}), self.limit).await?;
+        self.schedule_reload().await?;
         self.wake().await
+    }
+
+    /// The same before its next cycle. This needs no store.
+    pub(super) async fn schedule_reload(&self) -> Result<(), PatroniError> {
+        self.order("/reload", &json!({}), self.limit).await
     }
 
     /// The same as [`Self::dynamic`] while clients wait.
