@@ -78,8 +78,11 @@ impl Cluster {
     pub(crate) fn connection(&self, upstream: &str, standby: &str) -> Result<(), String> {
         equal(self.answer(standby, AS_CONFIGURED), "1")
             .map_err(|count| format!("walreceivers with the settings of {standby}: {count}"))?;
+        // The agent counts a standby once that has confirmed a position. Before Postgres 16, a standby that gets no WAL
+        // does so only 100 ms after it has connected.
         let states = format!(
-            "select string_agg(state, ', ') from pg_stat_replication where application_name = '{standby}'"
+            "select string_agg(case when flush_lsn is null then 'silent' else state end, ', ')
+               from pg_stat_replication where application_name = '{standby}'"
         );
         equal(self.answer(upstream, &states), "streaming")
             .map_err(|states| format!("walsenders of {upstream} for {standby}: {states}"))
