@@ -67,7 +67,7 @@ fn the_primary_keeps_the_wal_that_such_a_standby_lacks_and_no_more() {
     let cluster = chain("sync");
     grow(&cluster, "pg01", 3);
     let end = cluster.sql("pg01", "select pg_current_wal_flush_lsn()");
-    let has_moved = format!("restart_lsn >= '{end}'::pg_lsn - 16 * 1024 * 1024");
+    let has_moved = format!("'{end}'::pg_lsn - restart_lsn <= 16 * 1024 * 1024");
     eventually("the slot of pg03 has moved", || {
         cluster.act("pg01", "monitor").with(8);
         equal(slots(&cluster, "pg01", &has_moved), "pgcm_pg02 pgcm_pg03")
