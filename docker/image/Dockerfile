@@ -18,7 +18,7 @@ ENV DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 container=docker
 COPY packages /tmp/packages
 
 # Services must not start while packages are installed, and each machine must create its own Postgres. A container has no
-# hardware, consoles or updates to manage. HAProxy is for tests only.
+# hardware, consoles or updates to manage. HAProxy is for tests only. After Debian 13, pivot_root is in util-linux-extra.
 RUN printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
  && chmod +x /usr/sbin/policy-rc.d \
  && mkdir -p /etc/postgresql-common/createcluster.d \
@@ -28,6 +28,7 @@ RUN printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
  && apt-get install -qq -y \
       systemd systemd-sysv dbus openssh-server openssh-client haproxy \
       ca-certificates curl iproute2 iptables iputils-ping jq less libxml2-utils openssl procps \
+      $(command -v pivot_root > /dev/null || echo util-linux-extra) \
  && systemctl disable -q haproxy \
  && bash -eux /tmp/packages \
  && systemctl mask -q \
@@ -88,13 +89,12 @@ COPY shared/ files/ /
 FROM playground AS newest
 
 # A new major version of Postgres is in experimental for some time. apt takes only what sid lacks from there.
-# util-linux-extra has pivot_root.
 RUN mirror=$(grep -rhoE 'https?://[^ ]+' /etc/apt/sources.list /etc/apt/sources.list.d 2> /dev/null | head -n 1) \
  && echo "deb $mirror experimental main" > /etc/apt/sources.list.d/experimental.list \
  && printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
  && chmod +x /usr/sbin/policy-rc.d \
  && apt-get update -qq \
- && apt-get install -qq -y util-linux-extra postgresql-19 postgresql-client-19 \
+ && apt-get install -qq -y postgresql-19 postgresql-client-19 \
       "libpq5=$(apt-cache show --no-all-versions postgresql-19 | sed -n 's/^Version: //p')" \
  && apt-get clean \
  && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d
