@@ -282,3 +282,39 @@ async fn a_postgres_that_is_away_is_named_by_its_socket() {
     let error = asked.facts().await.expect_err("nobody listens");
     assert!(chain(&error).to_string().contains("/.s.PGSQL.5432"), "{}", chain(&error));
 }
+
+/// A session that ends drops its temporary tables, and shows as idle while that commit waits. One that has just begun a
+/// commit can look the same for a moment.
+#[tokio::test]
+async fn only_a_statement_that_has_waited_for_long_is_a_stalled_commit() {
+    let server = start_postgres().await;
+    let session = async || connect(server.port, "postgres").await.expect("connected");
+    let (admin, idle, writer) = (session().await, session().await, session().await);
+    idle.batch_execute("CREATE TEMPORARY TABLE scratch ()").await.expect("created");
+    reconfigure(&admin, &["synchronous_standby_names = 'nobody'"]).await;
+    let waits = async |count: &str| {
+        let sql = "SELECT count(*) FROM pg_stat_activity
+                    WHERE wait_event = 'SyncRep' AND clock_timestamp() - query_start > '2 s'";
+        eventually("commits wait", async || value(&admin, sql).await == count).await;
+    };
+    let names = async |it| value(it, "SHOW synchronous_standby_names").await == "nobody";
+    eventually("the sessions have the names", async || names(&idle).await && names(&writer).await)
+        .await;
+    // Commits wait only once the checkpointer has read the setting too.
+    admin.batch_execute("CHECKPOINT").await.expect("a checkpoint");
+    let asked = postgres(&server);
+    let stalled = async || {
+        let commits = asked.commits().await.expect("an answer");
+        (commits.stalled, commits.stalled_since)
+    };
+
+    drop(idle);
+    waits("1").await;
+    assert_eq!(stalled().await, (0, None));
+
+    tokio::spawn(async move { writer.batch_execute("CREATE TABLE kept ()").await });
+    waits("2").await;
+    let first = stalled().await;
+    assert!(matches!(first, (1, Some(_))), "{first:?}");
+    assert_eq!(stalled().await, first);
+}

@@ -184,11 +184,13 @@ impl PatroniManager {
         }
     }
 
+    /// Whether the same statement waits at two looks. On a busy primary, each look can meet another one that just commits.
     async fn has_stalled_commits(&self) -> bool {
-        let look = async || self.postgres.commits().await.is_ok_and(|it| it.stalled > 0);
-        look().await && {
+        let look = async || self.postgres.commits().await.ok()?.stalled_since;
+        let first = look().await;
+        first.is_some() && {
             sleep(STALL_WAIT).await;
-            look().await
+            look().await == first
         }
     }
 }

@@ -18,6 +18,8 @@ pub struct Commits {
     pub streaming: i64,
     /// How many sessions have waited for a standby for two seconds or longer, as far as their last statement shows.
     pub stalled: i64,
+    /// When the oldest of those statements began, in microseconds since 1970.
+    pub stalled_since: Option<i64>,
 }
 
 impl Commits {
@@ -33,15 +35,19 @@ impl Commits {
 }
 
 /// `synchronous_standby_names` is a list of names, or `[ANY|FIRST] NUMBER (NAMES)`.
+///
+/// Postgres reads `wait_event` later than `state` and `query_start`. A session that was idle for long may commit meanwhile.
 const COMMITS: &str = r"
     SELECT CASE WHEN pg_is_in_recovery() OR names = '' THEN 0
                 ELSE COALESCE(substring(lower(names) FROM '^\s*(?:any|first)?\s*(\d+)\s*\(')::bigint, 1) END AS needed,
            (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')
                AND state = 'streaming') AS synchronous,
            (SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming') AS streaming,
-           (SELECT count(*) FROM pg_stat_activity
-             WHERE wait_event = 'SyncRep' AND clock_timestamp() - query_start > '2 s') AS stalled
-      FROM current_setting('synchronous_standby_names') AS names";
+           stalled, stalled_since
+      FROM current_setting('synchronous_standby_names') AS names,
+           (SELECT count(*) AS stalled, (extract(epoch FROM min(query_start)) * 1e6)::bigint AS stalled_since
+              FROM pg_stat_activity
+             WHERE wait_event = 'SyncRep' AND state NOT LIKE 'idle%' AND clock_timestamp() - query_start > '2 s') AS waits";
 
 impl Postgres {
     /// The names of the physical standbys that confirm, within `patience`, all WAL that this primary has flushed now.
