@@ -40,9 +40,7 @@ impl SqlError {
 
     /// Whether the server accepts nobody now, because it starts, stops, or recovers from a crash.
     pub fn accepts_nobody(&self) -> bool {
-        let Self::Session(error) = self else { return false };
-        let code = error.refusal().and_then(tokio_postgres::Error::code);
-        code == Some(&SqlState::CANNOT_CONNECT_NOW)
+        matches!(self, Self::Session(error) if error.accepts_nobody())
     }
 }
 

@@ -70,6 +70,12 @@ impl SessionError {
         !FOR_ALL_DATABASES.iter().any(|class| code.code().starts_with(class))
     }
 
+    /// Whether the server accepts nobody now, because it starts, stops, or recovers from a crash.
+    pub fn accepts_nobody(&self) -> bool {
+        let code = self.refusal().and_then(tokio_postgres::Error::code);
+        code == Some(&SqlState::CANNOT_CONNECT_NOW)
+    }
+
     /// What the server answered.
     pub fn refusal(&self) -> Option<&tokio_postgres::Error> {
         match self {

@@ -6,8 +6,9 @@
 //!
 //! A reload also applies edits that the operator has not applied yet, so pgcm uses it only just after a start, and once.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
+use pgcm_postgres::observer::PostgresError;
 use pgcm_system::{clock, error::chain};
 use serde_json::Value;
 use slog::warn;
@@ -29,18 +30,23 @@ const RETRY: Duration = Duration::from_secs(20);
 
 /// Watches the setting after each start of this member's Postgres. Ends at the stop.
 pub(super) async fn run(manager: &PatroniManager, mut context: TaskContext) {
-    let (mut watched, mut was_down) = (None, false);
+    let (mut watched, mut seen_starting) = (None, None);
     while context.next_poll().await.is_some() {
         if !applies(&manager.dynamic.lock()) {
             continue;
         }
-        let Ok(started) = manager.postgres.last_start_unix_ms().await else {
-            was_down = true;
-            continue;
+        let started = match manager.postgres.last_start_unix_ms().await {
+            Ok(started) => started,
+            Err(error) => {
+                if matches!(error, PostgresError::Connect(it) if it.accepts_nobody()) {
+                    seen_starting = Some(Instant::now());
+                }
+                continue;
+            }
         };
         // The age includes the recovery, which can take hours.
         let age = Duration::from_millis(clock::unix_ms().saturating_sub(started));
-        let is_fresh = mem::take(&mut was_down) || age < YOUNG;
+        let is_fresh = seen_starting.take().map_or(age, |it| age.min(it.elapsed())) < YOUNG;
         if watched.replace(started) != Some(started) && is_fresh {
             watch(manager, &mut context).await;
         }
