@@ -61,6 +61,11 @@ pub trait MovePrimary: Send + Sync {
         standbys: &[Standby],
     ) -> Result<(), ManagerError>;
 
+    /// Returns why the target of [`Self::request_synchronous`] will not be synchronous after all, if that is known.
+    fn why_never_synchronous(&self, _request: &MoveRequest) -> Option<&'static str> {
+        None
+    }
+
     /// Waits until it is clear that the cluster manager does not carry out `request`, and returns the reason. While a
     /// move is still possible, this does not return.
     async fn dropped(&self, request: &MoveRequest) -> ManagerError;

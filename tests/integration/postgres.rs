@@ -16,6 +16,8 @@ use support::{
     eventually,
     postgres::{Postgres as Server, connect, reconfigure, start_postgres, start_standby, value},
 };
+use tokio::time::sleep;
+use tokio_postgres::Client;
 
 /// The SQL of the resource agent, which is a program and no library.
 #[expect(dead_code, reason = "only the state of standbys is tested here")]
@@ -283,6 +285,26 @@ async fn a_postgres_that_is_away_is_named_by_its_socket() {
     assert!(chain(&error).to_string().contains("/.s.PGSQL.5432"), "{}", chain(&error));
 }
 
+/// From now on, the commits of these `sessions` wait for a standby that never comes.
+async fn await_nobody(admin: &Client, sessions: [&Client; 2]) {
+    reconfigure(admin, &["synchronous_standby_names = 'nobody'"]).await;
+    for session in sessions {
+        let names = async || value(session, "SHOW synchronous_standby_names").await == "nobody";
+        eventually("the session has the names", names).await;
+    }
+    // Commits wait only once the checkpointer has read the setting too.
+    admin.batch_execute("CHECKPOINT").await.expect("a checkpoint");
+}
+
+/// Returns when `count` commits wait, of statements that are older than `age`.
+async fn commits_wait(admin: &Client, count: &str, age: &str) {
+    let sql = format!(
+        "SELECT count(*) FROM pg_stat_activity
+          WHERE wait_event = 'SyncRep' AND clock_timestamp() - query_start > '{age}'"
+    );
+    eventually("commits wait", async || value(admin, &sql).await == count).await;
+}
+
 /// A session that ends drops its temporary tables, and shows as idle while that commit waits. One that has just begun a
 /// commit can look the same for a moment.
 #[tokio::test]
@@ -291,30 +313,52 @@ async fn only_a_statement_that_has_waited_for_long_is_a_stalled_commit() {
     let session = async || connect(server.port, "postgres").await.expect("connected");
     let (admin, idle, writer) = (session().await, session().await, session().await);
     idle.batch_execute("CREATE TEMPORARY TABLE scratch ()").await.expect("created");
-    reconfigure(&admin, &["synchronous_standby_names = 'nobody'"]).await;
-    let waits = async |count: &str| {
-        let sql = "SELECT count(*) FROM pg_stat_activity
-                    WHERE wait_event = 'SyncRep' AND clock_timestamp() - query_start > '2 s'";
-        eventually("commits wait", async || value(&admin, sql).await == count).await;
-    };
-    let names = async |it| value(it, "SHOW synchronous_standby_names").await == "nobody";
-    eventually("the sessions have the names", async || names(&idle).await && names(&writer).await)
-        .await;
-    // Commits wait only once the checkpointer has read the setting too.
-    admin.batch_execute("CHECKPOINT").await.expect("a checkpoint");
+    await_nobody(&admin, [&idle, &writer]).await;
     let asked = postgres(&server);
-    let stalled = async || {
-        let commits = asked.commits().await.expect("an answer");
-        (commits.stalled, commits.stalled_since)
-    };
+    let stalled = async || asked.commits().await.expect("an answer").stalled;
 
     drop(idle);
-    waits("1").await;
-    assert_eq!(stalled().await, (0, None));
+    commits_wait(&admin, "1", "2 s").await;
+    assert_eq!(stalled().await, 0);
 
     tokio::spawn(async move { writer.batch_execute("CREATE TABLE kept ()").await });
-    waits("2").await;
-    let first = stalled().await;
-    assert!(matches!(first, (1, Some(_))), "{first:?}");
-    assert_eq!(stalled().await, first);
+    commits_wait(&admin, "2", "2 s").await;
+    assert_eq!(stalled().await, 1);
+}
+
+#[tokio::test]
+async fn a_commit_that_goes_on_waiting_is_told_from_a_loop_of_commits_that_end() {
+    let server = start_postgres().await;
+    let session = async || connect(server.port, "postgres").await.expect("connected");
+    let (admin, looper, writer) = (session().await, session().await, session().await);
+    admin.batch_execute("CREATE TABLE kept ()").await.expect("created");
+    await_nobody(&admin, [&looper, &writer]).await;
+    let asked = postgres(&server);
+    assert!(!asked.has_stalled_commit(hang_limit()).await.expect("an answer"));
+
+    // A cancel request ends only the wait, so the loop goes on to its next commit, as if a standby had answered.
+    let release = format!(
+        "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND pid = {}",
+        value(&looper, "SELECT pg_backend_pid()").await
+    );
+    let answers = async || {
+        loop {
+            sleep(Duration::from_millis(100)).await;
+            value(&admin, &release).await;
+        }
+    };
+    let is_stalled = async |patience| {
+        tokio::select! {
+            found = asked.has_stalled_commit(patience) => found.expect("an answer"),
+            never = answers() => never,
+        }
+    };
+    let endless = "DO $$ BEGIN LOOP INSERT INTO kept DEFAULT VALUES; COMMIT; END LOOP; END $$";
+    tokio::spawn(async move { looper.batch_execute(endless).await });
+    commits_wait(&admin, "1", "0").await;
+    assert!(!is_stalled(hang_limit()).await);
+
+    tokio::spawn(async move { writer.batch_execute("CREATE TABLE other ()").await });
+    commits_wait(&admin, "2", "0").await;
+    assert!(is_stalled(Duration::from_secs(1)).await);
 }

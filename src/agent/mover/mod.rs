@@ -49,6 +49,8 @@ pub enum MoveError {
          the cluster manager on the primary"
     )]
     NotSynchronous { node: String, within: Duration, awaited: String },
+    #[error("pgcm has stopped making {node} synchronous: {why}")]
+    NeverSynchronous { node: String, why: &'static str },
     #[error("{}", match .primary {
         Some(node) => format!("this node is not the primary, {node} is; ask `pgcm supervise` on that node"),
         None => "this node is not the primary, and no other node is".to_owned(),

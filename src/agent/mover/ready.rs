@@ -43,10 +43,12 @@ impl Mover<Postgres> {
         limit: Duration,
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let begun = Instant::now();
-        if let Some(target) = target
-            && let Err(error) = self.synchronize(target, limit).await
-        {
-            return (Vec::new(), Err(error));
+        let mut asked = None;
+        if let Some(target) = target {
+            match self.synchronize(target, limit).await {
+                Ok(request) => asked = request,
+                Err(error) => return (Vec::new(), Err(error)),
+            }
         }
         let hasten = async {
             if let Some(late) = self.manager.capabilities().late_sync_standby
@@ -70,6 +72,10 @@ impl Mover<Postgres> {
             && let Err(error) = moves.wait_until_idle(left()).await
         {
             return (ended.into_inner(), Err(MoveError::Manager(error)));
+        }
+        // The checkpoints can take minutes.
+        if let Err(error) = self.may_be_synchronous(asked.as_ref()) {
+            return (ended.into_inner(), Err(error));
         }
         *self.prepared.lock() = seen.ok().map(|seen| (Instant::now(), seen));
         (ended.into_inner(), took)
@@ -165,17 +171,21 @@ impl Mover<Postgres> {
 impl<P: LocalPostgres> Mover<P> {
     /// Waits until `target` is synchronous, so that it has every commit. Asks the cluster manager for that if necessary.
     /// If the operator chose asynchronous replication, first waits until `target` has almost every commit. That is enough
-    /// if the cluster manager proves the rest.
+    /// if the cluster manager proves the rest. Returns the request, if it has made one.
     ///
     /// `limit` is for the whole preparation. This takes at most half of it, so that enough is left for the checkpoint.
     ///
     /// # Errors
-    /// [`MoveError::NotSynchronous`] or [`MoveError::Behind`] if this takes too long, and [`MoveError::NoTarget`] if it
-    /// cannot take over for another reason.
-    pub async fn synchronize(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
+    /// [`MoveError::NotSynchronous`] or [`MoveError::Behind`] if this takes too long, [`MoveError::NeverSynchronous`] if
+    /// waiting is of no use, and [`MoveError::NoTarget`] if `target` cannot take over for another reason.
+    pub async fn synchronize(
+        &self,
+        target: &str,
+        limit: Duration,
+    ) -> Result<Option<MoveRequest>, MoveError> {
         let within = SYNCHRONOUS_WITHIN.min(limit / 2);
         let poller = Poller::new(within, POLL_INTERVAL);
-        let mut is_asked = false;
+        let mut asked = None;
         loop {
             let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());
             let seen = seen.map_err(MoveError::Manager)?;
@@ -185,15 +195,15 @@ impl<P: LocalPostgres> Mover<P> {
                 && seen.member(target).is_some_and(|member| member.is_asynchronous);
             let not_synchronous =
                 |awaited| MoveError::NotSynchronous { node: target.to_owned(), within, awaited };
-            let was_asked = is_asked;
+            let was_asked = asked.is_some();
             let mut ask = async || {
-                if std::mem::replace(&mut is_asked, true) {
+                if was_asked {
                     return Ok(());
                 }
                 let until = clock::rfc3339_after(limit + PREPARED_FOR);
-                let request = MoveRequest { target: target.to_owned(), until };
-                let asked = self.moves()?.request_synchronous(&request, &facts.standbys).await;
-                asked.map_err(MoveError::Manager)
+                let request = asked.insert(MoveRequest { target: target.to_owned(), until });
+                let answer = self.moves()?.request_synchronous(request, &facts.standbys).await;
+                answer.map_err(MoveError::Manager)
             };
             let late = match candidate::choose(&seen, &self.node, &facts.standbys, Some(target)) {
                 Ok(standby) if is_far_behind(standby) => MoveError::Behind {
@@ -205,7 +215,7 @@ impl<P: LocalPostgres> Mover<P> {
                     ask().await?;
                     not_synchronous("replication is still asynchronous".to_owned())
                 }
-                Ok(_) if !is_potential => return Ok(()),
+                Ok(_) if !is_potential => return Ok(asked),
                 // The resource agent allows the promotion a moment after Postgres calls the standby synchronous.
                 Ok(_) => not_synchronous(
                     "the cluster manager does not allow its promotion yet".to_owned(),
@@ -224,10 +234,18 @@ impl<P: LocalPostgres> Mover<P> {
                 ) => MoveError::NoTarget(why),
                 Err(why) => return Err(MoveError::NoTarget(why)),
             };
+            self.may_be_synchronous(asked.as_ref())?;
             if !poller.again().await {
                 return Err(late);
             }
         }
+    }
+
+    /// Fails if the request that [`Self::synchronize`] has `asked` with is known to have no effect any more.
+    fn may_be_synchronous(&self, asked: Option<&MoveRequest>) -> Result<(), MoveError> {
+        let Some(request) = asked else { return Ok(()) };
+        let Some(why) = self.moves()?.why_never_synchronous(request) else { return Ok(()) };
+        Err(MoveError::NeverSynchronous { node: request.target.clone(), why })
     }
 }
 

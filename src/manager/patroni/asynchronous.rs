@@ -26,8 +26,10 @@ use crate::manager::{
     },
 };
 
-/// A long statement that just commits also seems stalled, but not for this long.
-const STALL_WAIT: Duration = Duration::from_millis(300);
+/// A commit that waits for this long ends the mode. A large one may wait a moment for a healthy standby.
+const STALL: Duration = Duration::from_secs(2);
+/// A standby that answers confirms what the primary has flushed within this time.
+const CONFIRMATION: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
 
@@ -87,7 +89,8 @@ impl PatroniManager {
         // The poll has just read this.
         let now = self.dynamic.lock().clone();
         let Some(before) = &now.before_mode else { return Ok(()) };
-        let reason = if !is_needed(&context.store, &before.until).await {
+        let has_ended = !is_needed(&context.store, &before.until).await;
+        let reason = if has_ended {
             if replaces_own_names(&now) && self.is_a_member_starting(&before.until).await? {
                 return Ok(());
             }
@@ -96,7 +99,7 @@ impl PatroniManager {
                 || clock::is_over(Some(&before.until))
                 || leaders(&self.api.cluster().await?).is_empty();
             is_ours.then_some("the failover has ended")
-        } else if is_primary && self.has_stalled_commits().await {
+        } else if is_primary && self.postgres.has_stalled_commit(STALL).await.unwrap_or(false) {
             Some("commits wait for a standby that does not answer")
         } else {
             None
@@ -114,6 +117,7 @@ impl PatroniManager {
         let is_due = self.open_request().is_none() && latest.before_mode == now.before_mode;
         if let Some(change) = restored(&latest).filter(|_| is_due) {
             self.api.configure(&change).await?;
+            *self.stalled_mode.lock() = (!has_ended).then(|| before.until.clone());
             drop(mode);
             info!(context.log, "synchronous_mode is off again";
                 "event" => "patroni.mode.restore", "reason" => reason);
@@ -162,7 +166,7 @@ impl PatroniManager {
         }
         let seen = tokio::try_join!(
             self.postgres.commits(),
-            self.postgres.confirming_standbys(STALL_WAIT)
+            self.postgres.confirming_standbys(CONFIRMATION)
         );
         let Ok((commits, confirming)) = seen else { return Ok(true) };
         let copies = cluster.members.iter().filter(|it| confirming.contains(&it.name)).count();
@@ -181,16 +185,6 @@ impl PatroniManager {
             if is_done || self.api.wake().await.is_err() {
                 return;
             }
-        }
-    }
-
-    /// Whether the same statement waits at two looks. On a busy primary, each look can meet another one that just commits.
-    async fn has_stalled_commits(&self) -> bool {
-        let look = async || self.postgres.commits().await.ok()?.stalled_since;
-        let first = look().await;
-        first.is_some() && {
-            sleep(STALL_WAIT).await;
-            look().await == first
         }
     }
 }

@@ -84,6 +84,8 @@ pub struct PatroniManager {
     mode: tokio::sync::Mutex<()>,
     /// Held until Patroni has applied that the mode is off. No client waits for this.
     mode_settles: tokio::sync::Mutex<()>,
+    /// The `until` of the last request for the mode that was ended early, because commits stalled.
+    stalled_mode: Mutex<Option<String>>,
     /// The target for which the [`shortcut`] is prepared.
     shortcut: Mutex<Option<String>>,
     /// Whether the last poll has seen what an interrupted [`shortcut`] leaves.
@@ -118,6 +120,7 @@ impl PatroniManager {
             asked: Mutex::new(asked),
             mode: tokio::sync::Mutex::default(),
             mode_settles: tokio::sync::Mutex::default(),
+            stalled_mode: Mutex::default(),
             shortcut: Mutex::default(),
             has_withdrawn_request: Mutex::default(),
             dynamic: Mutex::default(),

@@ -10,6 +10,7 @@ use crate::{
         cluster::{Afterwards, Cluster, NODES, RECOVERY, others},
         load::Load,
         sessions::Transaction,
+        state::patient_checks,
     },
     interruptions::{CONNECT, CUT_OFF},
     planned::move_under_load,
@@ -109,6 +110,38 @@ async fn a_target_that_lags_or_is_cut_off_during_the_move_loses_nothing() {
         assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
         becomes(&cluster, cluster.primary().await, &before).await;
     }
+}
+
+/// The primary lists a standby as streaming until `wal_sender_timeout`, so Patroni makes the commits wait for it.
+#[tokio::test]
+async fn commits_that_wait_for_a_frozen_target_end_the_mode_and_the_failover() {
+    let cluster = Cluster::whole().await;
+    let (_mode, usual) = asynchronous(&cluster).await;
+    let set =
+        |it: &Value| patch(&json!({"postgresql": {"parameters": {"wal_sender_timeout": it}}}));
+    let usual = &usual["postgresql"]["parameters"]["wal_sender_timeout"];
+    let _timeout = cluster.afterwards("pg01", &set(usual));
+    let before = cluster.shell("pg01", &set(&"10min".into())).await;
+    let before: Value = serde_json::from_str(&before).unwrap();
+    let (primary, target) = (cluster.primary().await, cluster.next_primary().await);
+    let timeout = async || cluster.ask_postgres(primary, "SHOW wal_sender_timeout").await;
+    eventually("the primary is patient", async || equal(timeout().await, "10min")).await;
+    cluster.may_fail_over().await;
+    let load = Load::start(&cluster, 1).await;
+    load.every_client_commits().await;
+    let receiver = cluster.ask_postgres(&target, "SELECT pid FROM pg_stat_wal_receiver").await;
+    let thaw = cluster.afterwards(&target, &format!("kill -CONT {receiver}"));
+    cluster.shell(&target, &format!("kill -STOP {receiver}")).await;
+
+    let command = ["pgcm", "failover", "--target", &target, &patient_checks()];
+    let moved = cluster.exec_within("app01", &command, RECOVERY * hang_limit()).await;
+    assert_eq!(moved.status, 6, "{moved}");
+    assert!(moved.text().contains("waited for a standby that does not answer"), "{moved}");
+    becomes(&cluster, primary, &before).await;
+    load.flows().await;
+    drop(thaw);
+    assert_eq!(cluster.primary().await, primary);
+    assert_eq!(load.stop().await.lost(&cluster).await, 0);
 }
 
 fn set_names(names: Option<&str>) -> String {

@@ -1,12 +1,15 @@
 //! What a commit on this primary waits for.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
+use pgcm_system::poll::Poller;
 use serde::Deserialize;
 use tokio::time::sleep;
 use tokio_postgres::types::Type;
 
 use crate::observer::{Postgres, PostgresError};
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 pub struct Commits {
@@ -18,8 +21,6 @@ pub struct Commits {
     pub streaming: i64,
     /// How many sessions have waited for a standby for two seconds or longer, as far as their last statement shows.
     pub stalled: i64,
-    /// When the oldest of those statements began, in microseconds since 1970.
-    pub stalled_since: Option<i64>,
 }
 
 impl Commits {
@@ -43,11 +44,9 @@ const COMMITS: &str = r"
            (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')
                AND state = 'streaming') AS synchronous,
            (SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming') AS streaming,
-           stalled, stalled_since
-      FROM current_setting('synchronous_standby_names') AS names,
-           (SELECT count(*) AS stalled, (extract(epoch FROM min(query_start)) * 1e6)::bigint AS stalled_since
-              FROM pg_stat_activity
-             WHERE wait_event = 'SyncRep' AND state NOT LIKE 'idle%' AND clock_timestamp() - query_start > '2 s') AS waits";
+           (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND state NOT LIKE 'idle%'
+               AND clock_timestamp() - query_start > '2 s') AS stalled
+      FROM current_setting('synchronous_standby_names') AS names";
 
 impl Postgres {
     /// The names of the physical standbys that confirm, within `patience`, all WAL that this primary has flushed now.
@@ -63,6 +62,23 @@ impl Postgres {
         let flushed: i64 = self.one("say what it has flushed", FLUSHED).await?;
         sleep(patience).await;
         self.all("say what its standbys have flushed", CONFIRMING, &[(&flushed, Type::INT8)]).await
+    }
+
+    /// Whether a commit that waits for a standby now still waits after `patience`. Postgres does not show since when it
+    /// waits: its statement may be much older, and a procedure can commit many times.
+    pub async fn has_stalled_commit(&self, patience: Duration) -> Result<bool, PostgresError> {
+        // `COMMIT PREPARED` has no `backend_xid`.
+        const WAITING: &str = "
+            SELECT concat_ws(' ', pid, query_start, backend_xid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        let look = async || {
+            self.all::<String>("say which commits wait", WAITING, &[]).await.map(HashSet::from_iter)
+        };
+        let mut waiting: HashSet<String> = look().await?;
+        let poller = Poller::new(patience, LOOK_INTERVAL);
+        while !waiting.is_empty() && poller.again().await {
+            waiting = &waiting & &look().await?;
+        }
+        Ok(!waiting.is_empty())
     }
 
     /// The `synchronous_standby_names` that the server has read in `postgresql.conf` itself, not in a file that this
