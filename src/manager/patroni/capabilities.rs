@@ -69,8 +69,8 @@ impl MovePrimary for PatroniManager {
 
     fn why_never_synchronous(&self, request: &MoveRequest) -> Option<&'static str> {
         let why = "commits waited for a standby that does not answer, so Patroni's synchronous_mode is off again; in \
-                   pg_stat_replication on the primary, look for any standby that is missing or whose flush_lsn stands \
-                   still, mend it, and try again";
+                   pg_stat_replication on the primary, look for any standby that is missing or whose flush_lsn or \
+                   replay_lsn lags, mend it, and try again";
         (self.stalled_mode.lock().as_ref() == Some(&request.until)).then_some(why)
     }
 
