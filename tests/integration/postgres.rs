@@ -354,7 +354,10 @@ async fn a_commit_that_goes_on_waiting_is_told_from_a_loop_of_commits_that_end()
         }
     };
     let endless = "DO $$ BEGIN LOOP INSERT INTO kept DEFAULT VALUES; COMMIT; END LOOP; END $$";
-    tokio::spawn(async move { looper.batch_execute(endless).await });
+    tokio::spawn(async move {
+        // A cancel request that comes just after the wait ends the statement.
+        while looper.batch_execute(endless).await.is_err() && !looper.is_closed() {}
+    });
     commits_wait(&admin, "1", "0").await;
     assert!(!is_stalled(hang_limit()).await);
 
