@@ -114,8 +114,9 @@ async fn two_primaries_are_the_first_line_of_status() {
     let cluster = Cluster::whole().await;
     let (old, new) = (cluster.primary().await, cluster.next_primary().await);
     let resumed = pause(&cluster).await;
-    let promote = ["runuser", "-u", "postgres", "--", "psql", "-Xc", "SELECT pg_promote()"];
-    cluster.exec(&new, &promote).await.done();
+    // Before Postgres 16, `pg_rewind` sees the new timeline only after a checkpoint. Patroni needs it to bring the node back.
+    let promote = "runuser -u postgres -- psql -X -c 'SELECT pg_promote()' -c CHECKPOINT";
+    cluster.shell(&new, promote).await;
     let status = cluster.exec("app01", &["pgcm", "status"]).await.stdout;
     let first = status.lines().next().unwrap_or_default();
     assert!(first.starts_with("DANGER") && first.contains(old) && first.contains(&new), "{status}");
