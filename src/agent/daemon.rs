@@ -124,15 +124,8 @@ impl Daemon {
     ) -> Result<Self, DaemonError> {
         // This comes before the recovery, which would resume the clients of another cluster.
         let sockets = &config.pgbouncer.admin_sockets;
-        let lock = || Exclusive::lock(Path::new(exclusive::DIRECTORY), kind, sockets);
-        let exclusive = match lock() {
-            Ok(exclusive) => exclusive,
-            // The stand-in takes it for a moment, to see whether a proxy runs.
-            Err(_) => {
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                lock()?
-            }
-        };
+        let exclusive =
+            Exclusive::lock(Path::new(exclusive::DIRECTORY), kind, sockets, &log).await?;
         let stop = CancellationToken::new();
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);

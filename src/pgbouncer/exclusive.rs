@@ -2,33 +2,49 @@
 //!
 //! PAUSE and RESUME apply to all databases of a PgBouncer. A second cluster would end the pause of the first one, and
 //! the first one would hold the clients of the second.
+//!
+//! An agent takes an exclusive lock, and the stand-in of a stopped proxy a shared one. So a proxy that starts can tell
+//! its own stand-in, which it waits for, from the proxy of another cluster.
 
 use std::{
     fs::{File, OpenOptions},
-    io,
+    io, mem,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use nix::{
     errno::Errno,
     fcntl::{Flock, FlockArg},
 };
+use pgcm_system::poll::Poller;
+use slog::{Logger, info};
 
 use crate::model::AgentKind;
 
 /// Only the user of pgcm can create files there. The units create this directory.
 pub const DIRECTORY: &str = "/run/pgcm";
 
+/// Limit for one attempt of the stand-in to make PgBouncer follow. It keeps its lock meanwhile.
+pub const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
+/// How long a proxy waits for the stand-in, which may still disconnect clients after that attempt.
+const STAND_IN_WAIT: Duration = FOLLOW_LIMIT.saturating_mul(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The error for a PgBouncer that another process controls.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "another `pgcm {kind}` controls the PgBouncer at {socket}, probably for another cluster; run one PgBouncer for each \
-     cluster, and set pgbouncer.admin-sockets"
-)]
-pub struct InUse {
-    kind: AgentKind,
-    socket: PathBuf,
+pub enum InUse {
+    #[error(
+        "another `pgcm {kind}` controls the PgBouncer at {socket}, probably for another cluster; run one PgBouncer for \
+         each cluster, and set pgbouncer.admin-sockets"
+    )]
+    Agent { kind: AgentKind, socket: PathBuf },
+    #[error(
+        "`pgcm stand-in` has not let go of the PgBouncer at {socket} within {STAND_IN_WAIT:?}; stop the unit \
+         pgcm-stand-in, and start the proxy again"
+    )]
+    StandIn { socket: PathBuf },
 }
 
 /// The locks on the PgBouncers of this process. The kernel releases them when the process ends.
@@ -44,14 +60,49 @@ impl Exclusive {
     /// If `directory` is missing or cannot be used, there is no protection.
     ///
     /// # Errors
-    /// If another process of the same kind has locked one of them.
-    pub fn lock(directory: &Path, kind: AgentKind, sockets: &[PathBuf]) -> Result<Self, InUse> {
+    /// If another agent of the same kind has locked one of them, or if a stand-in does not let go of it.
+    pub async fn lock(
+        directory: &Path,
+        kind: AgentKind,
+        sockets: &[PathBuf],
+        log: &Logger,
+    ) -> Result<Self, InUse> {
+        let take = |how| Self::take(directory, kind, sockets, how);
+        let (poller, mut has_waited) = (Poller::new(STAND_IN_WAIT, RETRY_INTERVAL), false);
+        loop {
+            let socket = match take(FlockArg::LockExclusiveNonblock) {
+                Ok(locked) => return Ok(locked),
+                Err(socket) => socket,
+            };
+            take(FlockArg::LockSharedNonblock).map_err(|socket| InUse::Agent { kind, socket })?;
+            if !mem::replace(&mut has_waited, true) {
+                info!(log, "waiting until the stand-in has finished its work on PgBouncer";
+                    "event" => "daemon.stand-in.wait", "socket" => %socket.display());
+            }
+            if !poller.again().await {
+                return Err(InUse::StandIn { socket });
+            }
+        }
+    }
+
+    /// Keeps proxies from these PgBouncers while their stand-in works. `None` if a proxy controls one of them.
+    pub fn for_stand_in(directory: &Path, sockets: &[PathBuf]) -> Option<Self> {
+        Self::take(directory, AgentKind::Proxy, sockets, FlockArg::LockSharedNonblock).ok()
+    }
+
+    /// Takes all locks or none. The error is the first socket whose lock is taken.
+    fn take(
+        directory: &Path,
+        kind: AgentKind,
+        sockets: &[PathBuf],
+        how: FlockArg,
+    ) -> Result<Self, PathBuf> {
         let mut locks = Vec::new();
         for socket in sockets {
             let Ok(file) = open(&file(directory, kind, socket, "lock")) else { continue };
-            match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            match Flock::lock(file, how) {
                 Ok(lock) => locks.push(lock),
-                Err((_, Errno::EWOULDBLOCK)) => return Err(InUse { kind, socket: socket.clone() }),
+                Err((_, Errno::EWOULDBLOCK)) => return Err(socket.clone()),
                 Err(_) => {}
             }
         }
@@ -78,20 +129,51 @@ fn open(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use pgcm_testing::Says;
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 
-    #[test]
-    fn a_pgbouncer_belongs_to_one_agent_of_each_kind() {
+    async fn lock(dir: &Path, kind: AgentKind, sockets: &[PathBuf]) -> Result<Exclusive, String> {
+        let log = pgcm_system::log::discard();
+        Exclusive::lock(dir, kind, sockets, &log).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pgbouncer_belongs_to_one_agent_of_each_kind() {
         let dir = tempfile::tempdir().expect("a directory");
-        let sockets = ["6432", "6433"].map(|port| dir.path().join(port));
-        let lock = |kind, sockets| Exclusive::lock(dir.path(), kind, sockets);
-        let first = lock(AgentKind::Proxy, &sockets[..1]).expect("free");
-        let error = lock(AgentKind::Proxy, &sockets).expect_err("taken").to_string();
+        let (dir, begun) = (dir.path(), Instant::now());
+        let sockets = ["6432", "6433"].map(|port| dir.join(port));
+        let first = lock(dir, AgentKind::Proxy, &sockets[..1]).await.expect("free");
+        let error = lock(dir, AgentKind::Proxy, &sockets).await.expect_err("taken");
         assert!(error.says("another `pgcm proxy`") && error.contains("6432"), "{error}");
-        lock(AgentKind::Supervise, &sockets).expect("shared with the other kind");
-        lock(AgentKind::Proxy, &sockets[1..]).expect("another PgBouncer");
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        lock(dir, AgentKind::Supervise, &sockets).await.expect("shared with the other kind");
+        lock(dir, AgentKind::Proxy, &sockets[1..]).await.expect("another PgBouncer");
         drop(first);
-        lock(AgentKind::Proxy, &sockets).expect("free again");
+        lock(dir, AgentKind::Proxy, &sockets).await.expect("free again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxy_waits_for_its_stand_in_and_then_keeps_it_away() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (dir, begun) = (dir.path(), Instant::now());
+        let sockets = [dir.join("6432")];
+        let stand_in = Exclusive::for_stand_in(dir, &sockets).expect("no proxy runs");
+        tokio::spawn(async move {
+            sleep(FOLLOW_LIMIT).await;
+            drop(stand_in);
+        });
+        let _proxy = lock(dir, AgentKind::Proxy, &sockets).await.expect("its turn");
+        assert!(begun.elapsed() >= FOLLOW_LIMIT);
+        assert!(Exclusive::for_stand_in(dir, &sockets).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stand_in_that_hangs_is_named() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let sockets = [dir.path().join("6432")];
+        let _stand_in = Exclusive::for_stand_in(dir.path(), &sockets).expect("no proxy runs");
+        let error = lock(dir.path(), AgentKind::Proxy, &sockets).await.expect_err("taken");
+        assert!(error.says("stop the unit pgcm-stand-in") && error.contains("6432"), "{error}");
     }
 }

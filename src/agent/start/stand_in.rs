@@ -29,18 +29,16 @@ use crate::{
         start::proxy::{finder, render_loop},
     },
     config::Config,
-    model::{AgentKind, ClusterView},
+    model::ClusterView,
     pgbouncer::{
         all, by_name,
-        exclusive::{self, Exclusive},
+        exclusive::{self, Exclusive, FOLLOW_LIMIT},
     },
     shutdown::on_signal,
     wiring,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Limit for one attempt to make PgBouncer follow.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 /// Writers are disconnected if no node has been the primary for this long. That is longer than a switchover, and shorter than
 /// a leader lock lasts.
 const NO_PRIMARY_LIMIT: Duration = Duration::from_secs(8);
@@ -61,7 +59,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let (mut confirmed, mut polls) = (None::<Instant>, interval(POLL_INTERVAL));
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (directory, sockets) = (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
-    let (alone, mut with_proxy) = (|| Exclusive::lock(directory, AgentKind::Proxy, sockets), 0);
+    let (alone, mut with_proxy) = (|| Exclusive::for_stand_in(directory, sockets), 0);
     while with_proxy < RELIEVED_AFTER {
         let route = config.proxy.templates.first().and_then(|it| Route::recall(&it.target));
         let Some(Route { view, writers, detour, .. }) = route else {
@@ -73,7 +71,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
             () = stop.cancelled() => return Ok(true),
             answer = async { polls.tick().await; finder.ask(&view).await } => answer,
         };
-        with_proxy = if alone().is_ok() { 0 } else { with_proxy + 1 };
+        with_proxy = if alone().is_some() { 0 } else { with_proxy + 1 };
         let has_writers =
             writers.is_some_and(|it| it != Writers::None) && view.leader_lock.is_some();
         let work = match answer {
@@ -91,7 +89,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
             }
         };
         if let Some(work) = work
-            && let Ok(_alone) = alone()
+            && let Some(_alone) = alone()
         {
             let tried = Instant::now();
             carry_out(config, work, &view, stop.clone(), &log).await?;
