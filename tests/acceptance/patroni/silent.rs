@@ -45,15 +45,17 @@ async fn break_node<'a>(cluster: &'a Cluster, node: &'a str, scripts: &[&str]) -
     mended
 }
 
-async fn is_replaced(cluster: &Cluster, old: &str) {
+/// Returns the node that Patroni has promoted.
+async fn is_replaced(cluster: &Cluster, old: &str) -> &'static str {
     eventually_within(RECOVERY, &format!("{old} is replaced"), async || {
-        let mut is_promoted = false;
         for node in others(old) {
-            is_promoted |= cluster.timeline(node).await.is_ok();
+            if cluster.timeline(node).await.is_ok() {
+                return Some(node);
+            }
         }
-        is_promoted
+        None
     })
-    .await;
+    .await
 }
 
 /// Where the PgBouncer of `node` leads. Empty if the client must wait, or gets an error.
@@ -145,11 +147,15 @@ async fn a_proxy_that_crashes_too_still_knows_the_primary_without_etcd() {
 async fn a_proxy_that_starts_without_etcd_leads_fenced_clients_to_the_new_primary() {
     let cluster = Cluster::whole().await;
     let _ttl = short_ttl(&cluster).await;
-    let (old, new) = (cluster.primary().await, cluster.next_primary().await);
+    let old = cluster.primary().await;
     let _mended =
         break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
-    is_replaced(&cluster, old).await;
-    let (address, begun) = (cluster.address(&new).await, Instant::now());
+    let new = is_replaced(&cluster, old).await;
+    let restarts = async || {
+        let shown = cluster.shell(old, "systemctl show --value -p NRestarts pgcm-proxy").await;
+        shown.trim().parse::<u32>().unwrap()
+    };
+    let (address, before, begun) = (cluster.address(new).await, restarts().await, Instant::now());
     cluster.shell(old, KILL_PROXY).await;
     let server = eventually("a client is served", async || {
         Some(server_of_a_new_client(&cluster, old).await).filter(|it| !it.is_empty())
@@ -161,6 +167,8 @@ async fn a_proxy_that_starts_without_etcd_leads_fenced_clients_to_the_new_primar
         begun.elapsed(),
         Duration::from_secs(15),
     );
+    // The stand-in usually comes first, and is still at work when the proxy starts.
+    assert_eq!(restarts().await, before + 1, "the proxy has failed at its start");
 }
 
 /// The proxy on the old primary reaches neither etcd nor the other nodes, so it never hears of the new primary.
