@@ -6,7 +6,7 @@ use pgcm_testing::{eventually_within, goal};
 
 use crate::{
     docker::{
-        cluster::{Cluster, RECOVERY, others},
+        cluster::{Cluster, RECOVERY, is_debian_12, others},
         sessions::Transaction,
     },
     flowing_load,
@@ -33,7 +33,7 @@ const REPAIR_FENCING: &str =
 async fn a_client_of_a_primary_that_is_cut_off_gets_an_error_within_seconds() {
     let cluster = Cluster::whole().await;
     // PgBouncer 1.18 of Debian 12 cannot end a single client, and always needs its own limits.
-    let is_old = std::env::var("PGCM_DEBIAN").is_ok_and(|debian| debian == "bookworm");
+    let is_old = is_debian_12();
     if !is_old {
         cluster.shell("app01", WITHOUT_LIMITS).await;
     }

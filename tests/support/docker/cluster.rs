@@ -275,12 +275,16 @@ pub(crate) fn is_asynchronous() -> bool {
     std::env::var("PGCM_MODE").is_ok_and(|mode| mode == "async")
 }
 
+/// Whether the machines have PgBouncer 1.18, Patroni 3.0.2 and Postgres 15.
+pub(crate) fn is_debian_12() -> bool {
+    std::env::var("PGCM_DEBIAN").as_deref() == Ok("bookworm")
+}
+
 /// What Patroni adds to each planned failover. Its other standbys wait two seconds before they follow the new primary, and
 /// clients wait for one of them. Patroni 3.0.2 of Debian 12 does not know `before_stop`, and looks only once a second
 /// whether Postgres has ended.
 pub(crate) fn added_by_patroni() -> Duration {
-    let is_old = std::env::var("PGCM_DEBIAN").is_ok_and(|debian| debian == "bookworm");
-    if has_patroni() { Duration::from_secs(2 + u64::from(is_old)) } else { Duration::ZERO }
+    if has_patroni() { Duration::from_secs(2 + u64::from(is_debian_12())) } else { Duration::ZERO }
 }
 
 /// Runs Docker with `args`, also while a test panics.

@@ -17,7 +17,7 @@ use pgcm_testing::{
 };
 use tokio_postgres::{Client, Error, types::Type};
 
-use super::cluster::{Cluster, RECOVERY};
+use super::cluster::{Cluster, RECOVERY, is_debian_12};
 
 const RETRY: Duration = Duration::from_millis(50);
 const LOGIN_EVERY: Duration = Duration::from_millis(100);
@@ -322,7 +322,7 @@ async fn transact(session: &mut Session, pair: [String; 2]) -> Result<Ids, Error
 
 /// Whether PgBouncer keeps prepared statements for its clients: 1.21 and newer do, and Debian 12 has 1.18.
 fn pools_prepared_statements() -> bool {
-    std::env::var("PGCM_DEBIAN").as_deref() != Ok("bookworm")
+    !is_debian_12()
 }
 
 pub(crate) fn conninfo(address: &str, port: u16, database: &str) -> String {
