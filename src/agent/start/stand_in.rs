@@ -91,12 +91,9 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         if let Some(work) = work
             && let Some(_alone) = alone()
         {
-            let tried = Instant::now();
             carry_out(config, work, &view, stop.clone(), &log).await?;
-            if tried.elapsed() >= FOLLOW_LIMIT {
-                // A proxy may be waiting for the lock.
-                polls.reset_after(RELIEVED_AFTER * POLL_INTERVAL);
-            }
+            // A proxy may be waiting for the lock.
+            polls.reset();
         }
     }
     Ok(true)
