@@ -4,7 +4,8 @@
 //! the first one would hold the clients of the second.
 //!
 //! An agent takes an exclusive lock, and the stand-in of a stopped proxy a shared one. So a proxy that starts can tell
-//! its own stand-in, which it waits for, from the proxy of another cluster.
+//! a stand-in, which it waits for, from the proxy of another cluster. Stand-ins do not exclude each other: systemd runs
+//! one for each proxy.
 
 use std::{
     fs::{File, OpenOptions},
@@ -41,8 +42,8 @@ pub enum InUse {
     )]
     Agent { kind: AgentKind, socket: PathBuf },
     #[error(
-        "`pgcm stand-in` has not let go of the PgBouncer at {socket} within {STAND_IN_WAIT:?}; stop the unit \
-         pgcm-stand-in, and start the proxy again"
+        "`pgcm stand-in` has not let go of the PgBouncer at {socket} within {STAND_IN_WAIT:?}; stop its unit, which \
+         `systemctl list-units 'pgcm-stand-in*'` shows"
     )]
     StandIn { socket: PathBuf },
 }
@@ -174,6 +175,6 @@ mod tests {
         let sockets = [dir.path().join("6432")];
         let _stand_in = Exclusive::for_stand_in(dir.path(), &sockets).expect("no proxy runs");
         let error = lock(dir.path(), AgentKind::Proxy, &sockets).await.expect_err("taken");
-        assert!(error.says("stop the unit pgcm-stand-in") && error.contains("6432"), "{error}");
+        assert!(error.says("`pgcm stand-in` has not let go") && error.contains("6432"), "{error}");
     }
 }
