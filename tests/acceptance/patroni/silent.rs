@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{asynchronous::asynchronous, cut_off::FROM_ETCD, failsafe, patch, short_ttl};
 use crate::{
     docker::{
-        cluster::{Afterwards, Cluster, NODES, RECOVERY, others},
+        cluster::{Afterwards, Cluster, NODES, RECOVERY, is_debian_12, others},
         sessions::Transaction,
     },
     flowing_paced_load,
@@ -156,6 +156,7 @@ async fn a_proxy_that_starts_without_etcd_leads_fenced_clients_to_the_new_primar
         shown.trim().parse::<u32>().unwrap()
     };
     let (address, before, begun) = (cluster.address(new).await, restarts().await, Instant::now());
+    let killed_ms = pgcm_system::clock::unix_ms();
     cluster.shell(old, KILL_PROXY).await;
     let server = eventually("a client is served", async || {
         Some(server_of_a_new_client(&cluster, old).await).filter(|it| !it.is_empty())
@@ -168,6 +169,7 @@ async fn a_proxy_that_starts_without_etcd_leads_fenced_clients_to_the_new_primar
         Duration::from_secs(15),
     );
     // The stand-in usually comes first, and is still at work when the proxy starts.
+    cluster.first_logged(old, "daemon.start", killed_ms).await;
     assert_eq!(restarts().await, before + 1, "the proxy has failed at its start");
 }
 
@@ -183,6 +185,12 @@ async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_
         break_node(&cluster, old, &[FROM_ETCD, from_nodes, &format!("{FREEZE} pgcm-supervise")])
             .await;
     is_replaced(&cluster, old).await;
+    let _reload = cluster.afterwards(old, "systemctl reload pgbouncer");
+    if is_debian_12() {
+        // PgBouncer 1.18 cannot disconnect a single client, so its own limit ends the wait. This one outlasts the crash.
+        let limit = "runuser -u postgres -- psql -X -p 6432 -U pgbouncer -c 'SET query_wait_timeout = 20' pgbouncer";
+        cluster.shell(old, limit).await;
+    }
     // The fence outlasts a crash of the proxy.
     cluster.shell(old, KILL_PROXY).await;
     let write =
