@@ -33,7 +33,7 @@ pub const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 const STAND_IN_WAIT: Duration = FOLLOW_LIMIT.saturating_mul(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The error for a PgBouncer that another process controls.
+/// Why an agent cannot lock a PgBouncer.
 #[derive(Debug, thiserror::Error)]
 pub enum InUse {
     #[error(
@@ -46,6 +46,8 @@ pub enum InUse {
          `systemctl list-units 'pgcm-stand-in*'` shows"
     )]
     StandIn { socket: PathBuf },
+    #[error("pgbouncer.admin-sockets names the PgBouncer at {socket} twice; list each socket once")]
+    Twice { socket: PathBuf },
 }
 
 /// The locks on the PgBouncers of this process. The kernel releases them when the process ends.
@@ -61,7 +63,7 @@ impl Exclusive {
     /// If `directory` is missing or cannot be used, there is no protection.
     ///
     /// # Errors
-    /// If another agent of the same kind has locked one of them, or if a stand-in does not let go of it.
+    /// If another agent of the same kind has locked one of them, a stand-in does not let go of it, or it is named twice.
     pub async fn lock(
         directory: &Path,
         kind: AgentKind,
@@ -75,6 +77,11 @@ impl Exclusive {
                 Ok(locked) => return Ok(locked),
                 Err(socket) => socket,
             };
+            // The lock that is in the way may be this agent's own.
+            let lock_of = |it: &Path| file(directory, kind, it, "lock");
+            if sockets.iter().filter(|it| lock_of(it) == lock_of(&socket)).count() > 1 {
+                return Err(InUse::Twice { socket });
+            }
             take(FlockArg::LockSharedNonblock).map_err(|socket| InUse::Agent { kind, socket })?;
             if !mem::replace(&mut has_waited, true) {
                 info!(log, "waiting until the stand-in has finished its work on PgBouncer";
@@ -167,6 +174,15 @@ mod tests {
         let _proxy = lock(dir, AgentKind::Proxy, &sockets).await.expect("its turn");
         assert!(begun.elapsed() >= FOLLOW_LIMIT);
         assert!(Exclusive::for_stand_in(dir, &sockets).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_paths_of_one_socket_are_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).expect("a link");
+        let sockets = ["6432", "link/6432"].map(|path| dir.path().join(path));
+        let error = lock(dir.path(), AgentKind::Proxy, &sockets).await.expect_err("refused");
+        assert!(error.says("list each socket once") && error.contains("link/6432"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]
