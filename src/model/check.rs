@@ -132,7 +132,7 @@ catalogue! {
     Collations "collations" Overridable => Promotion,
     /// Refuses if a constraint would prevent or reverse the move, and warns if one delays it.
     Constraints "constraints" Overridable => Promotion,
-    /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s.
+    /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s, or its `consensus` is too short.
     Corosync "corosync" => Stop,
     /// Refuses for the target: a standby's replay is paused or delayed.
     Delay "delay" Overridable => Promotion,

@@ -33,6 +33,7 @@ mod planned;
 mod pools;
 mod readers;
 mod rebuild;
+mod rejoin;
 mod restart;
 mod settings;
 mod unnoticed;

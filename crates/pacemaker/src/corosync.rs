@@ -14,8 +14,10 @@ const TOKEN_COEFFICIENT_MS: u64 = 650;
 pub struct Timeouts {
     /// A node that is silent for this long counts as lost.
     pub token: Duration,
-    /// After that, the others need this long to continue without it.
+    /// After that, the others need this long to continue without it. When a node returns, all have this long to agree.
     pub consensus: Duration,
+    /// How many nodes Corosync has.
+    pub nodes: u64,
 }
 
 /// The name of the section that begins in `line`. Corosync accepts `node {` and `node{`.
@@ -40,13 +42,12 @@ impl Timeouts {
             let number = text.lines().find_map(|line| value(line, key)?.parse::<u32>().ok());
             number.map(u64::from)
         };
-        let nodes = text.lines().filter(|line| section(line) == Some("node"));
-        let more_nodes: u64 = nodes.skip(2).map(|_| 1).sum();
+        let nodes: u64 = text.lines().map(|line| u64::from(section(line) == Some("node"))).sum();
         let coefficient = number("token_coefficient").unwrap_or(TOKEN_COEFFICIENT_MS);
-        let token = number("token").unwrap_or(TOKEN_MS) + more_nodes * coefficient;
+        let token = number("token").unwrap_or(TOKEN_MS) + nodes.saturating_sub(2) * coefficient;
         let consensus = number("consensus").unwrap_or(token * 12 / 10);
         let [token, consensus] = [token, consensus].map(Duration::from_millis);
-        Self { token, consensus }
+        Self { token, consensus, nodes }
     }
 }
 
@@ -57,16 +58,17 @@ mod tests {
     #[test]
     fn the_timeouts_grow_with_the_number_of_nodes() {
         let nodes = |count| format!("nodelist {{\n{}}}\n", "    node {\n    }\n".repeat(count));
-        for (text, token_ms, consensus_ms) in [
-            (nodes(2), 3000, 3600),
-            (nodes(3), 3650, 4380),
-            (nodes(3) + "totem {\n    token: 10000\n    consensus: 300\n}\n", 10_650, 300),
-            (nodes(5) + "totem {\n    token_coefficient: 0\n}\n", 3000, 3600),
-            (nodes(3).replace(" {", "{") + "totem{\n    token : 10000\n}\n", 10_650, 12_780),
+        for (text, count, token_ms, consensus_ms) in [
+            (nodes(2), 2, 3000, 3600),
+            (nodes(3), 3, 3650, 4380),
+            (nodes(3) + "totem {\n    token: 10000\n    consensus: 300\n}\n", 3, 10_650, 300),
+            (nodes(5) + "totem {\n    token_coefficient: 0\n}\n", 5, 3000, 3600),
+            (nodes(3).replace(" {", "{") + "totem{\n    token : 10000\n}\n", 3, 10_650, 12_780),
         ] {
             let expected = Timeouts {
                 token: Duration::from_millis(token_ms),
                 consensus: Duration::from_millis(consensus_ms),
+                nodes: count,
             };
             assert_eq!(Timeouts::of(&text), expected, "{text}");
         }

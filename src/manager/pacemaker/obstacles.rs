@@ -132,25 +132,32 @@ fn fencing(view: &PacemakerView) -> Option<Finding> {
     })
 }
 
-/// Whether Corosync notices a lost node at the right time.
-pub(super) fn detection(Timeouts { token, consensus }: Timeouts) -> Option<Finding> {
+/// Whether Corosync notices a lost node at the right time, and takes no other node for lost.
+pub(super) fn detection(Timeouts { token, consensus, nodes }: Timeouts) -> Option<Finding> {
     let takes = token + consensus;
-    let (words, values) = if takes > SLOW_DETECTION {
+    // Nodes ping each other four times in a token timeout, so one can find a returning node a whole ping after another.
+    let time_to_agree = token / 2;
+    let (words, change) = if nodes > 2 && consensus < time_to_agree {
+        let words = format!(
+            "Corosync gives the nodes only {consensus:?} to agree on who is there. When a node returns, for example \
+             after a reboot, the primary can lose quorum and be stopped"
+        );
+        (words, "remove consensus from")
+    } else if takes > SLOW_DETECTION {
         let words = format!(
             "Corosync needs {takes:?} to notice that a machine is lost. If the primary's machine crashes, clients wait \
              that long"
         );
-        (words, "lower values for token and consensus")
+        (words, "set lower values for token and consensus in")
     } else if token < SHORT_SILENCE {
         let words = format!(
             "Corosync decides that a node is lost after {token:?} without an answer, so a node that is just busy may be fenced"
         );
-        (words, "token: 3000")
+        (words, "set token: 3000 in")
     } else {
         return None;
     };
-    let remedy =
-        format!("set {values} in corosync.conf on all nodes, and run: corosync-cfgtool -R");
+    let remedy = format!("{change} corosync.conf on all nodes, and run: corosync-cfgtool -R");
     Some(Check::Corosync.warn(words, remedy))
 }
 
@@ -346,15 +353,23 @@ mod tests {
 
     #[test]
     fn corosync_should_wait_for_a_busy_node_and_not_for_a_dead_one() {
-        let found = |token_ms, consensus_ms| {
+        let found = |nodes, token_ms, consensus_ms| {
             let [token, consensus] = [token_ms, consensus_ms].map(Duration::from_millis);
-            detection(Timeouts { token, consensus }).map(|finding| finding.message)
+            detection(Timeouts { token, consensus, nodes }).map(|finding| finding.to_string())
         };
-        for (token_ms, consensus_ms) in [(3650, 300), (3650, 4380), (1000, 1200)] {
-            assert_eq!(found(token_ms, consensus_ms), None);
+        for (nodes, token_ms, consensus_ms) in
+            [(2, 3000, 300), (3, 3650, 4380), (3, 1000, 1200), (5, 6950, 6000)]
+        {
+            assert_eq!(found(nodes, token_ms, consensus_ms), None);
         }
-        for (token_ms, words) in [(30_000, "needs 30.3s to notice"), (400, "is lost after 400ms")] {
-            let message = found(token_ms, 300).expect(words);
+        for (nodes, token_ms, consensus_ms, words) in [
+            (2, 30_000, 300, "needs 30.3s to notice"),
+            (3, 400, 480, "is lost after 400ms"),
+            (3, 3650, 300, "only 300ms to agree"),
+            (5, 4950, 1500, "only 1.5s to agree"),
+            (3, 30_000, 300, "only 300ms to agree"),
+        ] {
+            let message = found(nodes, token_ms, consensus_ms).expect(words);
             assert!(message.says(words), "{message}");
         }
     }

@@ -70,8 +70,19 @@ pub(super) const PACEMAKER: &[Case] = &[
     // Corosync reads the file only after corosync-cfgtool.
     Case {
         at: "PRIMARY",
-        provoke: "sed -i 's/consensus: 300/consensus: 30000/' /etc/corosync/corosync.conf",
-        put_back: "sed -i 's/consensus: 30000/consensus: 300/' /etc/corosync/corosync.conf",
+        provoke: "sed -i '/^totem/a consensus: 300' /etc/corosync/corosync.conf",
+        put_back: "sed -i /consensus/d /etc/corosync/corosync.conf",
+        args: &[],
+        found: &[(
+            "corosync",
+            "warn",
+            &["only 300ms to agree", "remove consensus from corosync.conf"],
+        )],
+    },
+    Case {
+        at: "PRIMARY",
+        provoke: "sed -i '/^totem/a consensus: 30000' /etc/corosync/corosync.conf",
+        put_back: "sed -i /consensus/d /etc/corosync/corosync.conf",
         args: &[],
         found: &[(
             "corosync",
