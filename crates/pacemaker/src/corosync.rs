@@ -44,8 +44,10 @@ impl Timeouts {
         };
         let nodes: u64 = text.lines().map(|line| u64::from(section(line) == Some("node"))).sum();
         let coefficient = number("token_coefficient").unwrap_or(TOKEN_COEFFICIENT_MS);
-        let token = number("token").unwrap_or(TOKEN_MS) + nodes.saturating_sub(2) * coefficient;
-        let consensus = number("consensus").unwrap_or(token * 12 / 10);
+        // For a timeout, Corosync takes 0 to mean the default.
+        let timeout = |key: &str| number(key).filter(|ms| *ms > 0);
+        let token = timeout("token").unwrap_or(TOKEN_MS) + nodes.saturating_sub(2) * coefficient;
+        let consensus = timeout("consensus").unwrap_or(token * 12 / 10);
         let [token, consensus] = [token, consensus].map(Duration::from_millis);
         Self { token, consensus, nodes }
     }
@@ -61,6 +63,7 @@ mod tests {
         for (text, count, token_ms, consensus_ms) in [
             (nodes(2), 2, 3000, 3600),
             (nodes(3), 3, 3650, 4380),
+            (nodes(3) + "totem {\n    token: 0\n    consensus: 0\n}\n", 3, 3650, 4380),
             (nodes(3) + "totem {\n    token: 10000\n    consensus: 300\n}\n", 3, 10_650, 300),
             (nodes(5) + "totem {\n    token_coefficient: 0\n}\n", 5, 3000, 3600),
             (nodes(3).replace(" {", "{") + "totem{\n    token : 10000\n}\n", 3, 10_650, 12_780),
