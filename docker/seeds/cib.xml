@@ -37,7 +37,7 @@
         <operations>
           <op id="pg-start" name="start" interval="0s" timeout="120s"/>
           <op id="pg-stop" name="stop" interval="0s" timeout="60s"/>
-          <op id="pg-promote" name="promote" interval="0s" timeout="30s"/>
+          <op id="pg-promote" name="promote" interval="0s" timeout="60s"/>
           <op id="pg-demote" name="demote" interval="0s" timeout="60s"/>
           <op id="pg-monitor" name="monitor" interval="3s" timeout="15s"/>
           <op id="pg-monitor-promoted" name="monitor" role="Promoted" interval="1s" timeout="15s" on-fail="demote"/>

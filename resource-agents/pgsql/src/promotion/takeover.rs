@@ -15,8 +15,9 @@ use crate::{
     state_file::StateFile,
 };
 
-/// How long other nodes may take to agree. By then Corosync has noticed a lost one.
-const AGREED_WITHIN: Duration = Duration::from_secs(10);
+/// How long other nodes may take to agree. By then Corosync has noticed a lost one: with its defaults it needs 8 s in a
+/// cluster of three nodes, and 14 s in one of seven.
+const AGREED_WITHIN: Duration = Duration::from_secs(15);
 
 /// How long a monitor waits for them. Pacemaker promotes no node meanwhile.
 const AGREED_SOON: Duration = Duration::from_secs(1);
