@@ -136,11 +136,12 @@ fn fencing(view: &PacemakerView) -> Option<Finding> {
 pub(super) fn detection(Timeouts { token, consensus, nodes }: Timeouts) -> Option<Finding> {
     let takes = token + consensus;
     // Nodes ping each other four times in a token timeout, so one can find a returning node a whole ping after another.
+    // Corosync's manual asks for more than `token`, but a fixed value falls a little below that when nodes are added.
     let time_to_agree = token / 2;
     let (words, change) = if nodes > 2 && consensus < time_to_agree {
         let words = format!(
-            "Corosync gives the nodes only {consensus:?} to agree on who is there. When a node returns, for example \
-             after a reboot, the primary can lose quorum and be stopped"
+            "Corosync gives the nodes only {consensus:?} to agree on the members of the cluster. When a node returns, \
+             for example after a reboot, the primary can lose quorum and be stopped"
         );
         (words, "remove consensus from")
     } else if takes > SLOW_DETECTION {
@@ -148,7 +149,7 @@ pub(super) fn detection(Timeouts { token, consensus, nodes }: Timeouts) -> Optio
             "Corosync needs {takes:?} to notice that a machine is lost. If the primary's machine crashes, clients wait \
              that long"
         );
-        (words, "set lower values for token and consensus in")
+        (words, "lower token and remove consensus in")
     } else if token < SHORT_SILENCE {
         let words = format!(
             "Corosync decides that a node is lost after {token:?} without an answer, so a node that is just busy may be fenced"
