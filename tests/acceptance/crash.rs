@@ -19,7 +19,8 @@ use crate::{
     flowing_load, median, rounds,
 };
 
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// With its defaults, Corosync needs this long to notice that one of three machines is lost.
+pub(crate) const COROSYNC_S: u64 = 8;
 /// Rounds of each kind of crash, at most.
 const CRASHES: usize = 3;
 
@@ -63,7 +64,7 @@ async fn a_dead_postmaster_loses_nothing_and_heals_by_itself() {
     let cost = cost_of_a_crash(&cluster, async |primary| cluster.kill_postmaster(primary).await);
     let (usual_gap, longest_wait) = cost.await;
     goal("time without commits after the postmaster died", usual_gap, Duration::from_secs(4));
-    goal("longest wait after the postmaster died", longest_wait, LONGEST_WAIT);
+    goal("longest wait after the postmaster died", longest_wait, Duration::from_secs(10));
 }
 
 /// How long after clients have continued the new primary dies, in ms.
@@ -90,7 +91,8 @@ async fn a_new_primary_that_dies_at_once_is_replaced() {
         );
         let moved = failover.ends().await;
         assert_eq!(seen.lost(&cluster).await, 0, "{seen}\n{moved}");
-        goal("time without commits after a new primary died", away, LONGEST_WAIT);
+        let wanted = Duration::from_secs(COROSYNC_S + 6);
+        goal("time without commits after a new primary died", away, wanted);
         cluster.start(&target).await;
         cluster.becomes_whole().await;
         assert_eq!(cluster.differs().await, None, "round {round}");

@@ -6,7 +6,7 @@ use pgcm_testing::goal;
 use serde_json::{Value, json};
 
 use crate::{
-    crash::cost_of_a_crash,
+    crash::{COROSYNC_S, cost_of_a_crash},
     docker::cluster::{Cluster, added_by_patroni, has_patroni},
     is_plain, median,
     patroni::short_ttl,
@@ -66,8 +66,8 @@ async fn killing_the_primary_loses_nothing_and_heals_by_itself() {
         // Ten more than the ttl.
         (true, _) => [30, 30],
         // The plain cluster has no settings for machines that share their processors.
-        (false, true) => [10, 10],
-        (false, false) => [7, 10],
+        (false, true) => [COROSYNC_S + 6; 2],
+        (false, false) => [COROSYNC_S + 3, COROSYNC_S + 6],
     };
     let [gap, wait] = seconds.map(Duration::from_secs);
     goal("time without commits after the primary's machine died", usual_gap, gap);
