@@ -388,13 +388,7 @@ pub(crate) const CUT_OFF: &str =
 pub(crate) const CONNECT: &str = "iptables -w 10 -F";
 
 /// Runs `begin` on `machine`, and `end` after `time`, even if the test has ended by then. Returns after `begin`.
-pub(crate) async fn for_a_while(
-    cluster: &Cluster,
-    machine: &str,
-    time: Duration,
-    begin: &str,
-    end: &str,
-) {
+async fn for_a_while(cluster: &Cluster, machine: &str, time: Duration, begin: &str, end: &str) {
     let script = format!(
         "{begin} && {{ setsid sh -c 'sleep {}; {end}' < /dev/null > /dev/null 2>&1 & }}",
         time.as_secs()
