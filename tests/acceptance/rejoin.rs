@@ -23,9 +23,14 @@ const HEARS_LATE: &str =
 #[tokio::test(flavor = "multi_thread")]
 async fn the_primary_notices_a_returning_standby_after_the_third_node() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.primary().await;
-    for (round, standby) in (1..=rounds()).zip(others(primary).into_iter().cycle()) {
-        let address = cluster.address(standby).await;
+    // Corosync's IDs decide who is left alone. With these roles and a short `consensus`, it is the primary.
+    let (primary, standby) = ("pg03", "pg02");
+    if cluster.primary().await != primary {
+        cluster.fails_over_from("app01", &["--to", primary]).await;
+        cluster.becomes_whole().await;
+    }
+    let address = cluster.address(standby).await;
+    for round in 1..=rounds() {
         let mut losses = String::new();
         let work = async || {
             let _back = cluster.afterwards(standby, "systemctl start corosync pacemaker");
