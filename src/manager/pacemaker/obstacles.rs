@@ -143,13 +143,13 @@ pub(super) fn detection(Timeouts { token, consensus, nodes }: Timeouts) -> Optio
             "Corosync gives the nodes only {consensus:?} to agree on the members of the cluster. When a node returns, \
              for example after a reboot, the primary can lose quorum and be stopped"
         );
-        (words, "remove consensus from")
+        (words, "delete the line `consensus` from")
     } else if takes > SLOW_DETECTION {
         let words = format!(
             "Corosync needs {takes:?} to notice that a machine is lost. If the primary's machine crashes, clients wait \
              that long"
         );
-        (words, "lower token and remove consensus in")
+        (words, "set lower values for token and consensus in")
     } else if token < SHORT_SILENCE {
         let words = format!(
             "Corosync decides that a node is lost after {token:?} without an answer, so a node that is just busy may be fenced"
@@ -158,7 +158,8 @@ pub(super) fn detection(Timeouts { token, consensus, nodes }: Timeouts) -> Optio
     } else {
         return None;
     };
-    let remedy = format!("{change} corosync.conf on all nodes, and run: corosync-cfgtool -R");
+    let remedy =
+        format!("{change} /etc/corosync/corosync.conf on all nodes, and run: corosync-cfgtool -R");
     Some(Check::Corosync.warn(words, remedy))
 }
 

@@ -73,11 +73,7 @@ pub(super) const PACEMAKER: &[Case] = &[
         provoke: "sed -i '/^totem/a consensus: 300' /etc/corosync/corosync.conf",
         put_back: "sed -i /consensus/d /etc/corosync/corosync.conf",
         args: &[],
-        found: &[(
-            "corosync",
-            "warn",
-            &["only 300ms to agree", "remove consensus from corosync.conf"],
-        )],
+        found: &[("corosync", "warn", &["only 300ms to agree", "delete the line `consensus`"])],
     },
     Case {
         at: "PRIMARY",
