@@ -32,6 +32,10 @@ const SIGNALS: u32 = 10;
 /// # Errors
 /// If processes survive even SIGKILL for the rest of the budget.
 pub(crate) async fn end(agent: &Agent, pid: u32, patience: Duration) -> Result<(), Failure> {
+    let _kept = agent.postmaster.keep_wal().inspect_err(|error| {
+        warn!(agent.log, "the shutdown may remove WAL that pg_rewind needs";
+            "event" => "agent.shutdown.unkept", "error" => %chain(error));
+    });
     agent.postmaster.signal(pid, Signal::SIGINT)?;
     let first = patience.min(RECEIVER_ENDS);
     if agent.postmaster.gone(pid, first).await {

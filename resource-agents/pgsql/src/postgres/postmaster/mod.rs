@@ -3,6 +3,7 @@
 //! All of this runs with the rights of the Postgres user. The process must have taken them on before.
 
 pub(crate) mod archive;
+mod kept_wal;
 pub(crate) mod programs;
 mod wal_dump;
 

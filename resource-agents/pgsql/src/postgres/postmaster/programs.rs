@@ -14,8 +14,8 @@ use crate::postgres::{
     settings::literal,
 };
 
-/// Lets a server keep all WAL. Without it, the checkpoint at the end of a crash recovery removes the WAL that `pg_rewind`
-/// reads afterwards.
+/// Lets a server keep all WAL. Without it, the checkpoint at the end of a crash recovery or of a shutdown removes the WAL
+/// that `pg_rewind` reads afterwards.
 pub(crate) const KEEP_WAL: &str = "wal_keep_size=1TB";
 
 /// How long the postmaster may take to appear after a start, unless the started process still runs.
