@@ -5,6 +5,8 @@ use std::{path::Path, time::Duration};
 use pgcm_system::files::{self, FileError};
 use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect::Policy};
 
+use crate::tls::install_provider;
+
 /// A long request to a machine that has died must fail soon.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
@@ -26,14 +28,8 @@ pub(crate) struct TlsFiles<'a> {
     pub key: &'a Path,
 }
 
-/// Lets other crates use ring for TLS, as pgcm itself does.
-pub(crate) fn choose_cryptography() {
-    // It is not an error if it is installed already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-}
-
 pub(crate) fn build(client: ClientBuilder, tls: &TlsFiles<'_>) -> Result<Client, HttpClientError> {
-    choose_cryptography();
+    install_provider();
     let unusable = |source| HttpClientError::Certificates { section: tls.section, source };
     // A proxy for the Internet, or a redirect, would take secrets out of the cluster.
     let client = client.no_proxy().redirect(Policy::none()).tcp_nodelay(true);

@@ -4,11 +4,10 @@ use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
 use reqwest::{Client, Response, StatusCode, redirect::Policy};
 
-use crate::{agent::proxy::outage::probe::SILENCE, model::WrittenTimeline};
+use crate::{agent::proxy::outage::probe::SILENCE, model::WrittenTimeline, tls};
 
 static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| {
-    // The client needs that even without TLS. It is not an error if it is installed already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    tls::install_provider();
     let client = Client::builder().no_proxy().redirect(Policy::none()).timeout(SILENCE);
     // Hundreds of proxies would each keep a connection of supervise.
     client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()

@@ -1,6 +1,6 @@
 //! A Postgres on another machine than its supervise, so that nothing must be installed there. Only with Patroni.
 
-use std::{fmt, future::Future, net::IpAddr, path::Path, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, future::Future, net::IpAddr, path::Path, pin::Pin, time::Duration};
 
 use pgcm_postgres::session::{self, Begun, SessionError};
 use pgcm_system::{
@@ -13,11 +13,10 @@ use tokio_postgres::{Config, NoTls, config::SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, pem::PemObject},
 };
 
-use crate::config;
+use crate::{config, tls};
 
 /// How often the name of the other machine is resolved again.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -101,7 +100,7 @@ fn trusting(ca_file: &Path) -> Result<MakeRustlsConnect, RemoteError> {
     if roots.is_empty() {
         return Err(unusable(rustls::Error::General("nothing was found in it".to_owned())));
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(unusable)?
         .with_root_certificates(roots)

@@ -10,8 +10,8 @@ use kube::{
 use tokio::time::timeout;
 
 use crate::{
-    http_client,
     store::{StoreError, kubernetes::Kubernetes},
+    tls,
 };
 
 /// The kinds of objects that pgcm uses. Their typed forms would only make the program larger.
@@ -46,7 +46,7 @@ impl<T> Answer<T> {
 impl Kubernetes {
     /// It never takes the user's own kubeconfig, whose context may be another cluster.
     async fn connect(&self) -> Result<Client, Box<dyn Error + Send + Sync>> {
-        http_client::choose_cryptography();
+        tls::install_provider();
         let mut config = if self.section.kubeconfig.as_os_str().is_empty() {
             Config::incluster()?
         } else {

@@ -6,13 +6,15 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig,
-        crypto::ring,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     },
 };
 
 use super::*;
-use crate::tls::issue::{Validity, authority};
+use crate::tls::{
+    issue::{Validity, authority},
+    provider,
+};
 
 #[tokio::test]
 async fn a_strange_answer_is_not_silence() {
@@ -88,7 +90,7 @@ async fn an_api_with_the_certificate_of_a_ca_is_named_with_the_remedy() {
     std::fs::write(&ca_file, &ca.certificate).expect("written");
     let own = CertificateDer::from_pem_slice(ca.certificate.as_bytes()).expect("a certificate");
     let key = PrivateKeyDer::from_pem_slice(ca.key.as_bytes()).expect("a key");
-    let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let tls = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_no_client_auth()
