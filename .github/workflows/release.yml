@@ -24,6 +24,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: Prepare for both processors
         run: |
+          rustup update stable
           rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-gnu aarch64-unknown-linux-musl
           sudo apt-get update && sudo apt-get install --yes qemu-user-static
           # Four builds and the images need more room than the machine has left.

@@ -34,9 +34,10 @@ cargo_for() {
     return
   fi
   need_conda_programs cross "Rust for other targets"
-  # That Rust has no files with which a static program starts, but zig has.
+  # That Rust has no files with which a static program starts, but zig has. conda-forge is some releases behind
+  # the Rust that Cargo.toml asks for.
   PATH=$cross/bin:$PATH RUSTC_BOOTSTRAP=1 RUSTFLAGS="$RUSTFLAGS -Clink-self-contained=no" \
-    cargo zigbuild -Zbuild-std=std,panic_unwind --target "$target" "${@:2}"
+    cargo zigbuild -Zbuild-std=std,panic_unwind --ignore-rust-version --target "$target" "${@:2}"
 }
 
 # build_program TARGET PROGRAM PACKAGE PROFILE. The paths of this machine would otherwise be in the program.

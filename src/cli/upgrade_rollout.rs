@@ -68,7 +68,7 @@ pub(super) async fn start(
         .await
     {
         Ok(plan) => plan,
-        Err(refused) => return Ok(refused),
+        Err(refused) => return Ok(*refused),
     };
     Ok(match agree(coordinator, &plan.steps, args.consent, output).await? {
         Some(dry) => dry,
@@ -99,7 +99,7 @@ pub(super) async fn end(
     match rollout {
         Some(rollout) => {
             if let Err(refused) = coordinator.check_end(rollout, kept).await {
-                return Ok(refused);
+                return Ok(*refused);
             }
             if active.is_some() || deletes || sure.consent.dry_run {
                 plan.extend(conclude::steps(rollout, kept, deletes));

@@ -3,8 +3,6 @@
 //! The cluster must run already, under the name in `PGCM_CLUSTER`. The tests share it and run one after the other; each
 //! begins by waiting until the cluster is whole. They are chosen by module: [`essential`] is for every kind of cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
-
 #[path = "../support/docker/mod.rs"]
 mod docker;
 mod interruptions;

@@ -3,8 +3,6 @@
 //! `make bench` boots a cluster and runs it; see CONTRIBUTING.md for its arguments. What it computes
 //! and prints is pure and tested here without a cluster.
 
-#![expect(clippy::unwrap_used, reason = "a bench may end at the first surprise")]
-
 mod compare;
 #[path = "../support/docker/mod.rs"]
 mod docker;

@@ -4,8 +4,6 @@
 //! `make faults` boots a cluster and runs the campaign. CONTRIBUTING.md lists its arguments. The code that
 //! chooses faults and judges rounds does no IO, and is tested here without a cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
-
 mod campaign;
 #[path = "../support/docker/mod.rs"]
 mod docker;

@@ -102,7 +102,7 @@ impl Mover<Postgres> {
     /// Keeps the promotion of this node from sleeping, unless the resource agent does that. It never ends.
     pub async fn hasten_promotion(&self) -> Infallible {
         if let Promotions::Watched(_) = self.manager.promotions() {
-            return self.postgres.keep_recovery_awake().await;
+            self.postgres.keep_recovery_awake().await;
         }
         pending().await
     }

@@ -191,7 +191,7 @@ impl Installer {
                 changed = self.wanted.changed() => {
                     if changed.is_err() {
                         // The render loop has ended, and ends this task too.
-                        return pending().await;
+                        pending::<()>().await;
                     }
                     retry = RETRY;
                 }

@@ -111,7 +111,7 @@ impl Outages {
                     continue;
                 }
                 self.gather(&known, &mut evidence).await;
-                memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
+                memory.leader.set(evidence.has_reached_manager.then_some(&known));
             } else if let Some(standing) = fence
                 && let Some(guarantee) = self.guarantee(&known, standing).await
             {

@@ -287,7 +287,7 @@ pub(super) fn revoked(dynamic: &Value, needs_logical: bool) -> Value {
         before.contains_key("parameters") && now.all(|(name, _)| restored.contains_key(name));
     let mut all = vec![change(&[BEFORE], Value::Null)];
     if !restored.is_empty() {
-        all.push(change(&["postgresql", "parameters"], Some(restored).filter(|_| !is_only_ours)));
+        all.push(change(&["postgresql", "parameters"], (!is_only_ours).then_some(restored)));
     }
     let rules = Some(with_rules(dynamic, &[])).filter(|it| !it.is_null());
     merged(all.into_iter().chain(rules.map(|it| change(&["postgresql", "pg_hba"], it))))

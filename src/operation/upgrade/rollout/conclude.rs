@@ -64,7 +64,7 @@ pub fn deletes(stored: &Stored, kept: Side, is_asked: bool) -> bool {
 
 impl Coordinator<'_> {
     /// Checks that the `rollout` can end with the side `kept`. `Err` has the result if it cannot.
-    pub async fn check_end(&self, rollout: &Rollout, kept: Side) -> Result<(), UpgradeResult> {
+    pub async fn check_end(&self, rollout: &Rollout, kept: Side) -> Result<(), Box<UpgradeResult>> {
         let check = async {
             let stored = self.store.upgrade().await?;
             let is_switched = stored.upgrade.is_some_and(|it| {
@@ -94,7 +94,7 @@ impl Coordinator<'_> {
             self.check_nodes(rollout).await?;
             self.try_restart(Check::UpgradeNodes).await
         };
-        Box::pin(check).await.map_err(|error| self.ended(Err(error)))
+        Box::pin(check).await.map_err(|error| Box::new(self.ended(Err(error))))
     }
 
     /// Ends the upgrade with clients on the side `kept`. They must be there already.

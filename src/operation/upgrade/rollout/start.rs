@@ -67,8 +67,8 @@ impl Coordinator<'_> {
         &self,
         config: &Config,
         options: &StartOptions,
-    ) -> Result<Plan, UpgradeResult> {
-        Box::pin(self.plan(config, options)).await.map_err(|error| self.ended(Err(error)))
+    ) -> Result<Plan, Box<UpgradeResult>> {
+        Box::pin(self.plan(config, options)).await.map_err(|error| Box::new(self.ended(Err(error))))
     }
 
     async fn plan(&self, config: &Config, options: &StartOptions) -> Result<Plan, StepError> {

@@ -140,7 +140,7 @@ impl<'a> Keeper<'a> {
                 upgrades.gauges.retained.set(0);
             }
             if parts.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }
