@@ -14,16 +14,20 @@ use super::{
 
 /// pg01 has WAL that the new primary pg02 never had, and has stopped.
 pub(crate) fn diverged() -> Cluster {
-    diverge(Cluster::pair(), &["stop"])
+    diverge(Cluster::pair(), false)
 }
 
-/// Ends the primary pg01 of a pair with these `actions`, after a commit that pg02 does not get. Then promotes pg02.
-fn diverge(cluster: Cluster, actions: &[&str]) -> Cluster {
+/// Stops the primary pg01 of a pair after a commit that pg02 does not get. Then promotes pg02.
+fn diverge(cluster: Cluster, is_demoted: bool) -> Cluster {
     cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
-    for action in actions {
-        cluster.act("pg01", action).with(0);
+    if is_demoted {
+        // pg01 is cut off, so pg02 does not learn that it has lost its score.
+        let cib = fs::read(cluster.path("cib.xml")).expect("a CIB");
+        cluster.act("pg01", "demote").with(0);
+        fs::write(cluster.path("cib.xml"), cib).expect("written");
     }
+    cluster.act("pg01", "stop").with(0);
     cluster.start_and_promote("pg02");
     cluster.sql(
         "pg02",
@@ -325,7 +329,7 @@ fn a_standby_with_more_wal_than_can_be_looked_through_starts_all_the_same() {
 /// `pg_rewind` reads from the last checkpoint that both nodes have. The slot of pg02 keeps only later WAL.
 #[test]
 fn the_shutdown_of_a_primary_that_is_cut_off_leaves_the_wal_for_its_rewind() {
-    for actions in [&["stop"][..], &["demote", "stop"]] {
+    for is_demoted in [false, true] {
         let mut cluster = Cluster::new();
         cluster.parameters.insert("rewind", "true".to_owned());
         cluster.configure("pg01", "wal_keep_size = 0");
@@ -334,7 +338,7 @@ fn the_shutdown_of_a_primary_that_is_cut_off_leaves_the_wal_for_its_rewind() {
             cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
         }
         cluster.sql("pg01", "create table on_both as select 1");
-        let cluster = diverge(cluster, actions);
+        let cluster = diverge(cluster, is_demoted);
         // Whoever starts the server with this file next must get the operator's setting.
         let main = fs::read_to_string(cluster.data("pg01").join("pgcm-main.conf")).expect("read");
         assert!(!main.lines().any(|line| line.starts_with("wal_keep_size")), "{main}");
