@@ -21,6 +21,7 @@ mod full_disk;
 mod gate;
 mod hanging;
 mod insufficient;
+mod kept_wal;
 mod layout;
 mod logical_slots;
 mod login_trigger;

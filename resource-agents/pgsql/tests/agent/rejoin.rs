@@ -18,7 +18,7 @@ pub(crate) fn diverged() -> Cluster {
 }
 
 /// Stops the primary pg01 of a pair after a commit that pg02 does not get. Then promotes pg02.
-fn diverge(cluster: Cluster, is_demoted: bool) -> Cluster {
+pub(crate) fn diverge(cluster: Cluster, is_demoted: bool) -> Cluster {
     cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     if is_demoted {
@@ -324,28 +324,6 @@ fn a_standby_with_more_wal_than_can_be_looked_through_starts_all_the_same() {
         [("OCF_RESKEY_bindir", &*programs), ("OCF_RESKEY_CRM_meta_timeout", &timeout_ms(LONGER))];
     cluster.act_with("pg02", "start", &slow).with(0).logged("agent.rejoin.long");
     follows(&cluster, "pg01", "pg02");
-}
-
-/// `pg_rewind` reads from the last checkpoint that both nodes have. The slot of pg02 keeps only later WAL.
-#[test]
-fn the_shutdown_of_a_primary_that_is_cut_off_leaves_the_wal_for_its_rewind() {
-    for is_demoted in [false, true] {
-        let mut cluster = Cluster::new();
-        cluster.parameters.insert("rewind", "true".to_owned());
-        cluster.configure("pg01", "wal_keep_size = 0");
-        cluster.start_pair();
-        for _ in 0..2 {
-            cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
-        }
-        cluster.sql("pg01", "create table on_both as select 1");
-        let cluster = diverge(cluster, is_demoted);
-        // Whoever starts the server with this file next must get the operator's setting.
-        let main = fs::read_to_string(cluster.data("pg01").join("pgcm-main.conf")).expect("read");
-        assert!(!main.lines().any(|line| line.starts_with("wal_keep_size")), "{main}");
-        cluster.act("pg01", "start").with(0);
-        rejoins(&cluster);
-        assert_eq!(cluster.sql("pg01", "show wal_keep_size"), "0");
-    }
 }
 
 /// repmgr#697 and patroni#1561.
