@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pgcm_system::error::chain;
 use quick_xml::{
     XmlVersion,
     events::{BytesStart, Event},
@@ -149,7 +150,7 @@ pub fn truth(value: &str) -> Option<bool> {
 }
 
 fn malformed(error: &dyn std::error::Error) -> XmlError {
-    XmlError::Malformed { reason: error.to_string() }
+    XmlError::Malformed { reason: chain(error).to_string() }
 }
 
 /// Broken XML was usually cut off in the middle of a tag. The reader reports that as a syntax error.
@@ -186,6 +187,12 @@ mod tests {
             let error = Element::parse(text).unwrap_err();
             assert_eq!(error, XmlError::CutShort { inside: "b".to_owned() }, "{text}");
         }
+    }
+
+    #[test]
+    fn a_wrong_end_tag_is_named() {
+        let error = Element::parse("<cib><nodes></status></cib>").unwrap_err().to_string();
+        assert!(error.contains("</nodes>") && error.contains("</status>"), "{error}");
     }
 
     #[test]
