@@ -5,6 +5,7 @@ use std::error::Error;
 use kube::{
     Api, Client, Config,
     api::{ApiResource, DynamicObject, GroupVersionKind},
+    client::AuthError,
     config::{KubeConfigOptions, Kubeconfig},
 };
 use tokio::time::timeout;
@@ -58,7 +59,7 @@ impl Kubernetes {
         }
         // The loops of pgcm try again themselves, and report the reason. Like its other clients, this one uses no proxy.
         (config.default_retry, config.proxy_url) = (false, None);
-        Ok(Client::try_from(config)?)
+        Client::try_from(config).map_err(|error| of_plugin(&error).map_or(error.into(), Into::into))
     }
 
     pub(super) async fn api(&self, kind: Kind) -> Result<Api<DynamicObject>, StoreError> {
@@ -101,11 +102,25 @@ fn without_content(error: kube::config::KubeconfigError) -> Box<dyn Error + Send
     }
 }
 
+fn causes(error: &kube::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(Some(error as &dyn Error), |&it| it.source())
+}
+
+/// Describes the failure of a credential plugin. kube would quote its output, which may have a token.
+fn of_plugin(error: &kube::Error) -> Option<String> {
+    let what = match causes(error).find_map(<dyn Error>::downcast_ref)? {
+        AuthError::AuthExecRun { cmd, out } => format!("`{cmd}` has failed ({})", out.status),
+        AuthError::AuthExecParse(_) => "has printed no valid credential".to_owned(),
+        _ => return None,
+    };
+    Some(format!("the kubeconfig's credential plugin {what}; run it by hand to see why"))
+}
+
 pub(super) fn failure(error: &kube::Error) -> StoreError {
     let kube::Error::Api(status) = error else {
         // Each of kube's errors repeats its cause.
-        let causes = std::iter::successors(Some(error as &dyn Error), |&it| it.source());
-        return silent(causes.last().map(ToString::to_string).unwrap_or_default());
+        let why = of_plugin(error).or_else(|| causes(error).last().map(ToString::to_string));
+        return silent(why.unwrap_or_default());
     };
     let message = match status.code {
         429 | 500.. => return silent(status.message.clone()),
@@ -123,4 +138,39 @@ pub(super) fn failure(error: &kube::Error) -> StoreError {
 fn silent(why: String) -> StoreError {
     let message = format!("the Kubernetes API did not answer ({why})");
     StoreError::Unreachable { message, tried: vec![why] }
+}
+
+#[cfg(test)]
+mod tests {
+    use pgcm_system::error::chain;
+    use serde_json::json;
+
+    use super::*;
+    use crate::config;
+
+    #[tokio::test]
+    async fn an_error_does_not_quote_what_a_credential_plugin_has_printed() {
+        let dir = tempfile::tempdir().unwrap();
+        let kubeconfig = dir.path().join("kubeconfig");
+        for (script, words) in [
+            ("echo s3cret; exit 3", "`sh` has failed (exit status: 3)"),
+            ("echo '{status: [s3cret'", "no valid credential"),
+        ] {
+            let exec = json!({
+                "apiVersion": "client.authentication.k8s.io/v1", "command": "sh", "args": ["-c", script],
+            });
+            let file = json!({
+                "current-context": "a",
+                "contexts": [{ "name": "a", "context": { "cluster": "a", "user": "a" } }],
+                "clusters": [{ "name": "a", "cluster": { "server": "http://127.0.0.1:1" } }],
+                "users": [{ "name": "a", "user": { "exec": exec } }],
+            });
+            std::fs::write(&kubeconfig, file.to_string()).unwrap();
+            let section =
+                config::Kubernetes { kubeconfig: kubeconfig.clone(), ..Default::default() };
+            let error = Kubernetes::new(&section).api(Kind::Lease).await.unwrap_err();
+            let error = chain(&error).to_string();
+            assert!(error.contains(words) && !error.contains("s3cret"), "{error}");
+        }
+    }
 }
