@@ -208,7 +208,7 @@ fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError 
         kind => error.detail().map_or_else(|| kind.to_string(), str::to_owned),
     };
     let remedy = match error.kind() {
-        ErrorKind::OutOfFuel | ErrorKind::WriteFailure => "shorten its loops",
+        ErrorKind::OutOfFuel | ErrorKind::WriteFailure => "shorten its loops and texts",
         ErrorKind::UndefinedError => {
             "known names: host, readers, local_or_primary.address, and after supervise has published its view also \
              primary.name, primary.address, primary.timeline, standbys, system_identifier"
@@ -346,6 +346,7 @@ mod tests {
     fn without_a_view_its_names_are_refused_and_the_host_still_renders() {
         let context = Context::new("10.0.0.1".parse().expect("an address"), None);
         assert!(render("t", "{{ primary.name }}", &context).is_err());
+        assert!(render("t", "{{ standbys | join(',', attribute='address') }}", &context).is_err());
         assert_eq!(render("t", "{{ host }}", &context).as_deref(), Ok("10.0.0.1"));
     }
 
