@@ -4,6 +4,8 @@
 DEBIAN ?= trixie
 # Test programs that start real etcd, PgBouncer and Postgres.
 BINARIES ?= integration agent
+# `make -j` closes its jobserver to recipes, and cargo would warn about that.
+export CARGO_MAKEFLAGS :=
 
 .PHONY: help setup test test-all bench production check dependencies unit build images integration quickack security acceptance faults \
   interruptions applications onboarding twins rollout upgrade compare monitoring package package-test update playbook container config \
