@@ -41,7 +41,7 @@ impl TemplateError {
 }
 
 /// The steps that a template may take, in addition to one for each of its bytes. A loop that writes a database takes
-/// about ten for each.
+/// about ten for each. Computing or writing 64 bytes counts as one step too.
 const STEPS: u64 = 1_000_000;
 /// The most tokens in one expression, and the most `elif` in a template. The engine recurses for each.
 const PARTS: usize = 1_000;
@@ -296,8 +296,11 @@ mod tests {
     fn a_template_that_would_not_end_or_fill_the_memory_is_refused() {
         let endless =
             "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}";
-        let long = "{% for a in range(99999) %}{{ 'x' * 9999 }}{% endfor %}";
-        for (source, words) in [(endless, "within 1000000 steps"), (long, "longer than 64 MiB")] {
+        let computed = "{% for a in range(99999) %}{{ 'x' * 9999 }}{% endfor %}";
+        let long = format!("{{% for a in range(99999) %}}{}{{% endfor %}}", "x".repeat(999_999));
+        let steps = "within 1000000 steps";
+        for (source, words) in [(endless, steps), (computed, steps), (&long, "longer than 64 MiB")]
+        {
             let error = render("t", source, &context()).expect_err(words).to_string();
             assert!(error.says(words) && error.says("shorten its loops"), "{error}");
         }
