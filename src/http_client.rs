@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use pgcm_system::files::{self, FileError};
 use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect::Policy};
 
-use crate::tls::install_provider;
+use crate::cryptography::install_provider;
 
 /// A long request to a machine that has died must fail soon.
 const KEEPALIVE: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ pub mod agent;
 pub mod checks;
 pub mod cli;
 pub mod config;
+mod cryptography;
 pub mod event_command;
 pub mod events;
 pub mod exit;

@@ -16,13 +16,13 @@ use std::{
 use tokio_rustls::rustls::{
     self, CertificateError as Verdict, RootCertStore, ServerConfig,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::{NoServerSessionStorage, WebPkiClientVerifier},
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::cryptography::provider;
 pub use crate::tls::keeper::Certificates;
 use pgcm_system::{
     clock,
@@ -228,21 +228,6 @@ pub fn random_digits() -> Option<String> {
     let mut bytes = [0; 32];
     provider().secure_random.fill(&mut bytes).ok()?;
     Some(pin::of_key(&bytes))
-}
-
-/// The cryptography of all TLS connections.
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum key exchange, but aws-lc is a large library in C to build"
-)]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
-/// Lets other crates use the same cryptography. Their clients need that even without TLS.
-pub(crate) fn install_provider() {
-    // It is not an error if it is installed already.
-    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 fn server(

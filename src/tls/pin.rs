@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{config::source::sha256, model::invitation::DIGITS, tls::provider};
+use crate::{config::source::sha256, cryptography::provider, model::invitation::DIGITS};
 
 /// The pin of a public `key` in DER.
 pub fn of_key(key: &[u8]) -> String {

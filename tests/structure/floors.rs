@@ -3,6 +3,7 @@
 use crate::source::{self, File};
 
 const PGCM: &[&str] = &[
+    "cryptography",
     "exit",
     "http_client",
     "metrics",

@@ -4,10 +4,10 @@ use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
 use reqwest::{Client, Response, StatusCode, redirect::Policy};
 
-use crate::{agent::proxy::outage::probe::SILENCE, model::WrittenTimeline, tls};
+use crate::{agent::proxy::outage::probe::SILENCE, cryptography, model::WrittenTimeline};
 
 static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| {
-    tls::install_provider();
+    cryptography::install_provider();
     let client = Client::builder().no_proxy().redirect(Policy::none()).timeout(SILENCE);
     // Hundreds of proxies would each keep a connection of supervise.
     client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()

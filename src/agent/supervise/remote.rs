@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 
-use crate::{config, tls};
+use crate::{config, cryptography};
 
 /// How often the name of the other machine is resolved again.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ fn trusting(ca_file: &Path) -> Result<MakeRustlsConnect, RemoteError> {
     if roots.is_empty() {
         return Err(unusable(rustls::Error::General("nothing was found in it".to_owned())));
     }
-    let config = ClientConfig::builder_with_provider(tls::provider())
+    let config = ClientConfig::builder_with_provider(cryptography::provider())
         .with_safe_default_protocol_versions()
         .map_err(unusable)?
         .with_root_certificates(roots)

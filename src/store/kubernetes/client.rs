@@ -11,8 +11,8 @@ use kube::{
 use tokio::time::timeout;
 
 use crate::{
+    cryptography,
     store::{StoreError, kubernetes::Kubernetes},
-    tls,
 };
 
 /// The kinds of objects that pgcm uses. Their typed forms would only make the program larger.
@@ -47,7 +47,7 @@ impl<T> Answer<T> {
 impl Kubernetes {
     /// It never takes the user's own kubeconfig, whose context may be another cluster.
     async fn connect(&self) -> Result<Client, Box<dyn Error + Send + Sync>> {
-        tls::install_provider();
+        cryptography::install_provider();
         let mut config = if self.section.kubeconfig.as_os_str().is_empty() {
             Config::incluster()?
         } else {

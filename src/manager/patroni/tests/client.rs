@@ -11,9 +11,9 @@ use tokio_rustls::{
 };
 
 use super::*;
-use crate::tls::{
-    issue::{Validity, authority},
-    provider,
+use crate::{
+    cryptography::provider,
+    tls::issue::{Validity, authority},
 };
 
 #[tokio::test]
