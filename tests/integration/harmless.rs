@@ -85,6 +85,8 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     let (before, port, closed) = (site.file(), format!("port={}", site.postgres.port), free_port());
     let doubling = format!("{{% set a = 'ab' %}}{}[databases]", "{% set a = a ~ a %}".repeat(40));
+    // A long template may take more steps, which are enough to fill the memory.
+    let long = format!("{{#{}#}}{doubling}", " ".repeat(20 << 20));
     for (right, wrong, words) in [
         (
             &*port,
@@ -116,7 +118,8 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
             "app = host=127.0.0.2",
             "database app is in use, and would have the address of a standby",
         ),
-        ("[databases]", &doubling, "more than 512 MiB"),
+        ("[databases]", &doubling, "within 1000000 steps"),
+        ("[databases]", &long, "more than 512 MiB"),
     ] {
         assert!(site.good.contains(right), "{right} in {}", site.good);
         site.change(&site.good.replace(right, wrong));

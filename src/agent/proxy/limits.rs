@@ -1,5 +1,5 @@
-//! Renders a new template in a process of its own first. The engine does not limit its memory, and a template that takes
-//! all of it would end `pgcm proxy`.
+//! Renders a new template in a process of its own first. The engine limits only its steps, and a template that takes
+//! all memory would end `pgcm proxy`.
 
 use std::{
     collections::HashMap,
