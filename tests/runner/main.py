@@ -153,7 +153,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     # Variables that make was given are in the environment too. Its options are not for the parts,
     # and neither are ours.
-    for name in ("MAKEFLAGS", "MFLAGS", "MAKELEVEL", "MAKEOVERRIDES"):
+    for name in ("MAKEFLAGS", "MFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "CARGO_MAKEFLAGS"):
         os.environ.pop(name, None)
     again, accept, file = (os.environ.pop(name, "") for name in ("AGAIN", "ACCEPT", "RECORD"))
     path = Path(os.path.expanduser(file)).resolve() if file else None
