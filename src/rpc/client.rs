@@ -1,11 +1,11 @@
 //! The client of one agent. It has one method for each call, and each call has a time limit.
 
-use std::{error::Error, future::Future, io, iter, sync::Arc, time::Duration};
+use std::{future::Future, io, sync::Arc, time::Duration};
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{
     clock,
-    error::chain,
+    error::{causes, chain},
     printable::{from_json, one_line},
     span::millis,
 };
@@ -297,10 +297,6 @@ impl Peer {
 pub(super) fn tls_error(status: &Status) -> Option<&rustls::Error> {
     // For an IO error, `source` skips the error inside it. So look at that one too.
     causes(status).find_map(|it| it.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
-}
-
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    iter::successors(status.source(), |&cause| cause.source())
 }
 
 fn refused_by_tls(agent: String, error: &rustls::Error) -> PeerError {

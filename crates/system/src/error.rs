@@ -8,10 +8,15 @@ use crate::printable::one_line;
 ///
 /// Our errors never print their own source. So each cause appears only once, here, where the error is handled.
 pub fn chain(error: &dyn Error) -> impl Display + use<> {
-    let all = iter::successors(Some(error), |&error| error.source());
+    let all = iter::once(error.to_string()).chain(causes(error).map(ToString::to_string));
     // Some causes, for example errors from Postgres, have several lines.
-    let lines: Vec<String> = all.map(|error| one_line(&error.to_string()).into_owned()).collect();
+    let lines: Vec<String> = all.map(|text| one_line(&text).into_owned()).collect();
     lines.join(": ")
+}
+
+/// The cause of `error`, the cause of that cause, and so on.
+pub fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    iter::successors(error.source(), |&cause| cause.source())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use etcd_client::{Client, ConnectOptions};
-use pgcm_system::error::chain;
+use pgcm_system::error::{causes, chain};
 use tokio::{
     sync::{Mutex, Notify},
     time::{Instant, timeout},
@@ -221,9 +221,8 @@ fn hint(reasons: &[String]) -> &'static str {
 /// The error message of a member, or of the connection to it, without the intermediate causes.
 fn words(error: &etcd_client::Error) -> String {
     let etcd_client::Error::GRpcStatus(status) = error else { return chain(error).to_string() };
-    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     let said = status.message();
-    match causes.last() {
+    match causes(status).last() {
         Some(cause) if said.is_empty() => cause.to_string(),
         Some(cause) => format!("{said}: {cause}"),
         None if said.is_empty() => status.code().description().to_owned(),

@@ -8,6 +8,7 @@ use kube::{
     client::AuthError,
     config::{KubeConfigOptions, Kubeconfig},
 };
+use pgcm_system::error::causes;
 use tokio::time::timeout;
 
 use crate::{
@@ -102,10 +103,6 @@ fn without_content(error: kube::config::KubeconfigError) -> Box<dyn Error + Send
     }
 }
 
-fn causes(error: &kube::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    std::iter::successors(Some(error as &dyn Error), |&it| it.source())
-}
-
 /// Describes the failure of a credential plugin. kube would quote its output, which may have a token.
 fn of_plugin(error: &kube::Error) -> Option<String> {
     let what = match causes(error).find_map(<dyn Error>::downcast_ref)? {
@@ -119,8 +116,8 @@ fn of_plugin(error: &kube::Error) -> Option<String> {
 pub(super) fn failure(error: &kube::Error) -> StoreError {
     let kube::Error::Api(status) = error else {
         // Each of kube's errors repeats its cause.
-        let why = of_plugin(error).or_else(|| causes(error).last().map(ToString::to_string));
-        return silent(why.unwrap_or_default());
+        let first_cause = || causes(error).last().unwrap_or(error).to_string();
+        return silent(of_plugin(error).unwrap_or_else(first_cause));
     };
     let message = match status.code {
         429 | 500.. => return silent(status.message.clone()),
