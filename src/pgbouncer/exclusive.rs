@@ -37,8 +37,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub enum InUse {
     #[error(
-        "another `pgcm {kind}` controls the PgBouncer at {socket}, probably for another cluster; run one PgBouncer for \
-         each cluster, and set pgbouncer.admin-sockets"
+        "another `pgcm {kind}` controls the PgBouncer at {socket}; stop it first, or if it serves another cluster, run \
+         one PgBouncer for each cluster and set pgbouncer.admin-sockets"
     )]
     Agent { kind: AgentKind, socket: PathBuf },
     #[error(
