@@ -128,10 +128,9 @@ pub fn file(directory: &Path, kind: AgentKind, socket: &Path, ending: &str) -> P
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    // Another user may have created it.
-    File::open(path).or_else(|_| {
-        OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(path)
-    })
+    // An agent of another user must be able to open it too. `create` would let root follow a link to any place.
+    let created = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
+    created.or_else(|_| File::open(path))
 }
 
 #[cfg(test)]
@@ -144,6 +143,16 @@ mod tests {
     async fn lock(dir: &Path, kind: AgentKind, sockets: &[PathBuf]) -> Result<Exclusive, String> {
         let log = pgcm_system::log::discard();
         Exclusive::lock(dir, kind, sockets, &log).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_link_in_place_of_a_lock_creates_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, sockets) = (dir.path(), [PathBuf::from("/a/6432")]);
+        let link = file(dir, AgentKind::Proxy, &sockets[0], "lock");
+        std::os::unix::fs::symlink(dir.join("elsewhere"), link).unwrap();
+        lock(dir, AgentKind::Proxy, &sockets).await.unwrap();
+        assert!(!dir.join("elsewhere").exists());
     }
 
     #[tokio::test(start_paused = true)]
