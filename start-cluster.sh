@@ -123,7 +123,9 @@ up() {
   kind=${wanted_kind:-${existing_kind:-playground}}
   [ "$kind" != patroni ] || check_patroni_mode
   [[ ${#pg_nodes[@]} = 3 || $kind = playground ]] || fail "PGCM_NODES is only for Pacemaker without --plain"
-  start_build playground --no-default-features
+  # pgcm's own crate comes last, and takes long on one processor. With more jobs than processors, the other crates get
+  # ahead of the image, whose build then uses the processors that pgcm's crate leaves idle.
+  CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-$(($(nproc) + 4))} start_build playground --no-default-features
   store=${wanted_store:-$(existing_store)}
   [ "$kind" = patroni ] || store=etcd
   if [ "$existing $(existing_store)" = "$debian $kind $store" ]; then

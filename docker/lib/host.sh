@@ -106,9 +106,6 @@ start_build() {
     # If a test starts this script, cargo has set variables that are wrong for this build. They would make cargo compile
     # crates again.
     unset "${!CARGO_PKG_@}" CARGO_MANIFEST_DIR CARGO_MANIFEST_PATH OUT_DIR
-    # pgcm's own crate comes last, and takes long on one processor. With more jobs than processors, the other crates get
-    # ahead of the image, whose build then uses the processors that pgcm's crate leaves idle.
-    export CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-$(($(nproc) + 4))}
     CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 \
       with_progress "$work_dir/cargo.log" cargo build --profile "$@" --locked --bin pgcm --bin pgcm-pgsql
   ) < /dev/null &
