@@ -17,7 +17,7 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{Flock, FlockArg},
+    fcntl::{Flock, FlockArg, OFlag},
 };
 use pgcm_system::poll::Poller;
 use slog::{Logger, info};
@@ -130,7 +130,8 @@ pub fn file(directory: &Path, kind: AgentKind, socket: &Path, ending: &str) -> P
 fn open(path: &Path) -> io::Result<File> {
     // An agent of another user must be able to open it too. `create` would let root follow a link to any place.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
-    created.or_else(|_| File::open(path))
+    let plain = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
+    created.or_else(|_| OpenOptions::new().read(true).custom_flags(plain).open(path))
 }
 
 #[cfg(test)]
@@ -146,13 +147,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_in_place_of_a_lock_creates_no_file() {
+    async fn a_link_in_place_of_a_lock_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, sockets) = (dir.path(), [PathBuf::from("/a/6432")]);
         let link = file(dir, AgentKind::Proxy, &sockets[0], "lock");
         std::os::unix::fs::symlink(dir.join("elsewhere"), link).unwrap();
         lock(dir, AgentKind::Proxy, &sockets).await.unwrap();
         assert!(!dir.join("elsewhere").exists());
+
+        let elsewhere = File::create(dir.join("elsewhere")).unwrap();
+        let _held = lock(dir, AgentKind::Proxy, &sockets).await.unwrap();
+        assert!(Flock::lock(elsewhere, FlockArg::LockExclusiveNonblock).is_ok());
     }
 
     #[tokio::test(start_paused = true)]
