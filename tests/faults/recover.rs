@@ -63,11 +63,25 @@ pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<S
         }
         let missing = match cluster.missing().await {
             None if has_patroni() => patroni_misses(cluster).await,
+            None => pacemaker_misses(cluster).await,
             missing => missing,
         };
         missing.map_or(Ok(()), Err)
     };
     retry(limit, POLL, look).await.err()
+}
+
+/// What Pacemaker itself lacks: a DC that is idle, and that every node reaches through Corosync. `pgcm status` has the
+/// primary's view, and a primary that has just woken up does not know that the others are about to fence it.
+async fn pacemaker_misses(cluster: &Cluster) -> Option<String> {
+    let ask = "crmadmin --quiet --timeout 3s --status $(crmadmin --quiet --timeout 3s --dc_lookup)";
+    for node in NODES {
+        let said = cluster.exec_within(node, &["sh", "-c", ask], COMMAND).await;
+        if !said.text().contains("S_IDLE") {
+            return Some(format!("Pacemaker's DC, asked by {node}: {said}"));
+        }
+    }
+    None
 }
 
 /// What Patroni itself lacks: three members on one timeline, of which it would promote a standby.
