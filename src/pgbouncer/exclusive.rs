@@ -17,9 +17,9 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{Flock, FlockArg, OFlag},
+    fcntl::{Flock, FlockArg},
 };
-use pgcm_system::poll::Poller;
+use pgcm_system::{files, poll::Poller};
 use slog::{Logger, info};
 
 use crate::model::AgentKind;
@@ -130,8 +130,7 @@ pub fn file(directory: &Path, kind: AgentKind, socket: &Path, ending: &str) -> P
 fn open(path: &Path) -> io::Result<File> {
     // An agent of another user must be able to open it too. `create` would let root follow a link to any place.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
-    let plain = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
-    created.or_else(|_| OpenOptions::new().read(true).custom_flags(plain).open(path))
+    created.or_else(|_| files::no_follow().read(true).open(path))
 }
 
 #[cfg(test)]

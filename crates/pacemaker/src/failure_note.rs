@@ -2,13 +2,13 @@
 //! `pgcm status` on this node also shows the commands.
 
 use std::{
-    fs::{self, Metadata, OpenOptions},
+    fs::{self, Metadata},
     io::{self, Read},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use nix::{errno::Errno, fcntl::OFlag};
+use nix::errno::Errno;
 use pgcm_system::{files, root::as_root};
 use serde::{Deserialize, Serialize};
 
@@ -83,12 +83,7 @@ fn read_of(owner: u32, dir: &Path, resource: &str) -> Result<Option<FailedAction
     let path = path(dir, resource, SUBJECT);
     let unread = |source| NoteError::Read { path: path.clone(), source };
     let is_of_owner = |of: &Metadata| of.uid() == owner && of.mode() & 0o022 == 0;
-    let open = OpenOptions::new()
-        .read(true)
-        // Do not follow a link, and do not block on a pipe.
-        .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
-        .open(&path);
-    let file = match open {
+    let file = match files::no_follow().read(true).open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) if error.raw_os_error() == Some(Errno::ELOOP as i32) => {

@@ -108,6 +108,14 @@ pub fn open(path: &Path) -> Result<File, FileError> {
     Ok(file)
 }
 
+/// Options to open a file in a directory that other users can write to. They follow no symbolic link, and do not wait for
+/// the other end of a pipe.
+pub fn no_follow() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits());
+    options
+}
+
 /// The `text` without the byte order mark that some editors put at the beginning of a file.
 pub fn without_mark(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')

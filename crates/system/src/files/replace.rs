@@ -7,9 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::fcntl::OFlag;
-
-use crate::files::{FileError, beside, other_than_file, remove};
+use crate::files::{FileError, beside, no_follow, other_than_file, remove};
 
 /// Who owns a file after it was replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +52,7 @@ pub fn replace_or_overwrite(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
-    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-    let file = OpenOptions::new().write(true).custom_flags(flags.bits()).open(path)?;
+    let file = no_follow().write(true).open(path)?;
     let old = file.metadata()?.len();
     // Only a longer end can need room, so it comes first.
     let end = usize::try_from(old).ok().and_then(|old| text.get(old..)).unwrap_or_default();
