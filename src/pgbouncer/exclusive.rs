@@ -20,7 +20,7 @@ use nix::{
     fcntl::{Flock, FlockArg},
 };
 use pgcm_system::{files, poll::Poller};
-use slog::{Logger, info};
+use slog::{Logger, info, warn};
 
 use crate::model::AgentKind;
 
@@ -54,13 +54,15 @@ pub enum InUse {
 #[derive(Debug, Default)]
 pub struct Exclusive {
     _locks: Vec<Flock<File>>,
+    /// The lock files that could not be opened or locked, and why.
+    unusable: Vec<(PathBuf, io::Error)>,
 }
 
 impl Exclusive {
     /// Locks the PgBouncers with these admin `sockets` for an agent of this `kind`. Supervise and proxy of one cluster
     /// share them.
     ///
-    /// If `directory` is missing or cannot be used, there is no protection.
+    /// If `directory` is missing or cannot be used, there is no protection, and the log says so.
     ///
     /// # Errors
     /// If another agent of the same kind has locked one of them, a stand-in does not let go of it, or it is named twice.
@@ -74,7 +76,10 @@ impl Exclusive {
         let (poller, mut has_waited) = (Poller::new(STAND_IN_WAIT, RETRY_INTERVAL), false);
         loop {
             let socket = match take(FlockArg::LockExclusiveNonblock) {
-                Ok(locked) => return Ok(locked),
+                Ok(locked) => {
+                    locked.log_unusable(log);
+                    return Ok(locked);
+                }
                 Err(socket) => socket,
             };
             // The lock that is in the way may be this agent's own.
@@ -105,16 +110,25 @@ impl Exclusive {
         sockets: &[PathBuf],
         how: FlockArg,
     ) -> Result<Self, PathBuf> {
-        let mut locks = Vec::new();
+        let (mut locks, mut unusable) = (Vec::new(), Vec::new());
         for socket in sockets {
-            let Ok(file) = open(&file(directory, kind, socket, "lock")) else { continue };
-            match Flock::lock(file, how) {
-                Ok(lock) => locks.push(lock),
-                Err((_, Errno::EWOULDBLOCK)) => return Err(socket.clone()),
-                Err(_) => {}
+            let path = file(directory, kind, socket, "lock");
+            match open(&path).map(|file| Flock::lock(file, how)) {
+                Ok(Ok(lock)) => locks.push(lock),
+                Ok(Err((_, Errno::EWOULDBLOCK))) => return Err(socket.clone()),
+                Ok(Err((_, errno))) => unusable.push((path, errno.into())),
+                Err(error) => unusable.push((path, error)),
             }
         }
-        Ok(Self { _locks: locks })
+        Ok(Self { _locks: locks, unusable })
+    }
+
+    fn log_unusable(&self, log: &Logger) {
+        for (path, error) in &self.unusable {
+            warn!(log, "cannot lock PgBouncer, so nothing keeps the agent of another cluster away from it; make the \
+                        directory writable for this user, remove the file if it exists, and restart";
+                "event" => "daemon.lock.error", "path" => %path.display(), "error" => %error);
+        }
     }
 }
 
@@ -130,11 +144,15 @@ pub fn file(directory: &Path, kind: AgentKind, socket: &Path, ending: &str) -> P
 fn open(path: &Path) -> io::Result<File> {
     // An agent of another user must be able to open it too. `create` would let root follow a link to any place.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
-    created.or_else(|_| files::no_follow().read(true).open(path))
+    created.or_else(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => files::no_follow().read(true).open(path),
+        _ => Err(error),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use pgcm_system::log::{Format, logger};
     use pgcm_testing::Says;
     use tokio::time::{Instant, sleep};
 
@@ -157,6 +175,22 @@ mod tests {
         let elsewhere = File::create(dir.join("elsewhere")).unwrap();
         let _held = lock(dir, AgentKind::Proxy, &sockets).await.unwrap();
         assert!(Flock::lock(elsewhere, FlockArg::LockExclusiveNonblock).is_ok());
+    }
+
+    #[tokio::test]
+    async fn an_agent_without_its_lock_logs_the_file_and_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let (logged, sockets) = (dir.path().join("log"), [PathBuf::from("/a/6432")]);
+        let log = logger(File::create(&logged).unwrap(), Format::Json, slog::Level::Warning);
+        Exclusive::lock(dir.path(), AgentKind::Proxy, &sockets, &log).await.unwrap();
+        assert_eq!(files::read(&logged).unwrap(), "");
+
+        let missing = dir.path().join("missing");
+        Exclusive::lock(&missing, AgentKind::Proxy, &sockets, &log).await.unwrap();
+        let line = files::read(&logged).unwrap();
+        for part in ["daemon.lock.error", "missing/proxy-a-6432.lock", "No such file"] {
+            assert!(line.contains(part), "{line}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
