@@ -123,10 +123,12 @@ impl Exclusive {
         Ok(Self { _locks: locks, unusable })
     }
 
-    fn log_unusable(&self, log: &Logger) {
+    /// Warns of each PgBouncer that is not protected, because its lock could not be taken.
+    pub fn log_unusable(&self, log: &Logger) {
         for (path, error) in &self.unusable {
-            warn!(log, "cannot lock PgBouncer, so nothing keeps the agent of another cluster away from it; make the \
-                        directory writable for this user, remove the file if it exists, and restart";
+            warn!(log, "cannot lock PgBouncer, so another pgcm daemon could control it at the same time; create the \
+                        lock's directory and let this user write there, or let this user read the lock if it exists, \
+                        and then restart this daemon";
                 "event" => "daemon.lock.error", "path" => %path.display(), "error" => %error);
         }
     }

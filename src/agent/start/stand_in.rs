@@ -60,6 +60,9 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (directory, sockets) = (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
     let (alone, mut with_proxy) = (|| Exclusive::for_stand_in(directory, sockets), 0);
+    if let Some(locks) = alone() {
+        locks.log_unusable(&log);
+    }
     while with_proxy < RELIEVED_AFTER {
         let route = config.proxy.templates.first().and_then(|it| Route::recall(&it.target));
         let Some(Route { view, writers, detour, .. }) = route else {
