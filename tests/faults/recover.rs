@@ -71,8 +71,10 @@ pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<S
     retry(limit, POLL, look).await.err()
 }
 
-/// What Pacemaker itself lacks: a DC that is idle, and that every node reaches through Corosync. `pgcm status` has the
-/// primary's view, and a primary that has just woken up does not know that the others are about to fence it.
+/// Says why Pacemaker has not settled. It has settled when every node reaches the DC, and the DC is idle.
+///
+/// `pgcm status` cannot tell that, because it shows the primary's view. A primary that was frozen looks healthy to itself,
+/// although the other nodes are about to fence it.
 async fn pacemaker_misses(cluster: &Cluster) -> Option<String> {
     let ask = "crmadmin --quiet --timeout 3s --status $(crmadmin --quiet --timeout 3s --dc_lookup)";
     for node in NODES {
