@@ -41,6 +41,13 @@ pub fn command_line(pid: u32) -> String {
     String::from_utf8_lossy(&line).into_owned()
 }
 
+/// The children of a process that still have its command line: they have neither started a program nor set a title.
+pub fn untitled_children(parent: u32) -> Vec<u32> {
+    let line = command_line(parent);
+    let is_child = |pid: u32| stat(pid).is_some_and(|it| it.ppid.cast_unsigned() == parent);
+    pids().filter(|&pid| !line.is_empty() && is_child(pid) && command_line(pid) == line).collect()
+}
+
 /// The variables that a process was started with. Empty if it has ended, or belongs to another user.
 pub fn environment(pid: u32) -> Vec<(String, String)> {
     let all = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();

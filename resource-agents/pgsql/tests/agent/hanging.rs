@@ -1,6 +1,7 @@
-//! Postgres waits for the receivers of its WAL before it ends. One that hangs must not hold up an action.
+//! Postgres waits for the receivers of its WAL, and for new clients, before it ends. One that hangs must not hold up an
+//! action.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, io::Read, net::TcpStream, process::Command, time::Duration};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -81,4 +82,27 @@ fn a_standby_stops_although_a_receiver_of_its_wal_hangs() {
         stopped.took,
         Duration::from_secs(15),
     );
+}
+
+#[test]
+fn a_shutdown_does_not_wait_for_a_client_that_connects_meanwhile_and_sends_nothing() {
+    let cluster = Cluster::pair();
+    for (node, action) in [("pg01", "demote"), ("pg02", "stop")] {
+        cluster.alter_system(node, "authentication_timeout = '10min'");
+        let find = "select pid from pg_stat_activity where backend_type = 'background writer'";
+        // The shutdown cannot end before this process.
+        let writer = Pid::from_raw(cluster.sql(node, find).parse().expect("a pid"));
+        kill(writer, Signal::SIGSTOP).expect("stopped");
+        let running = cluster.begin(node, action, &[]);
+        eventually("the shutdown has begun", || cluster.answer(node, "select 1") != "1");
+        let mut silent = TcpStream::connect((address(node), cluster.port)).expect("connected");
+        running.logs("agent.shutdown.disconnect");
+        assert_eq!(silent.read(&mut [0]).expect("closed"), 0);
+        kill(writer, Signal::SIGCONT).expect("continued");
+        running
+            .end()
+            .with(0)
+            .never_logged("agent.shutdown.escalate")
+            .never_logged("agent.demote.unclean");
+    }
 }
