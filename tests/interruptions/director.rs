@@ -12,7 +12,7 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::manager::SETTLE_LIMIT;
-use pgcm_system::clock;
+use pgcm_system::{clock, proc};
 
 use crate::{
     snare::Snare,
@@ -55,6 +55,11 @@ impl Node {
         let log = files.iter().max().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default();
         let is_error = |line: &&str| ["ERROR", "FATAL", "PANIC"].iter().any(|it| line.contains(it));
         log.lines().rev().filter(is_error).take(3).collect::<Vec<_>>().join("\n")
+    }
+
+    /// How many connections its Postgres has on which no login has come.
+    pub(crate) fn silent_connections(&self) -> usize {
+        proc::untitled_children(self.process.lock().unwrap().as_ref().expect("it runs").pid()).len()
     }
 
     fn data(&self) -> PathBuf {

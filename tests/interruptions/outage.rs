@@ -1,10 +1,16 @@
 //! A primary that stops although nobody has asked pgcm.
 
-use pgcm_testing::{Says, ends, eventually};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use pgcm_testing::{Says, ends, equal, eventually};
 use tokio_postgres::Client;
 
 use crate::{
     drain::are_held,
+    limits::Limits,
+    relay::When,
     stage::Stage,
     support::postgres::{connect, start_postgres, value},
     writers::Writers,
@@ -87,6 +93,34 @@ async fn a_planned_failover_is_no_outage_and_the_new_primary_is_watched() {
     watches(&stage, &client, 2).await;
     stage.director.stop_primary().await;
     are_held(&stage, &["app"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_proxy_keeps_no_connection_and_then_notices_a_shutdown_that_has_begun() {
+    let (stage, _client) = watched("10m").await;
+    let primary = stage.director.node("pg01");
+    let has = async |count| equal(primary.silent_connections(), count);
+    eventually("the proxy is connected", || has(1)).await;
+    let paused = stage.net.hold("app01/proxy", "pause", When::After);
+    let mut coordinator = stage.coordinator(Limits::PATIENT);
+    ends("the proxy is paused", paused.catches()).await;
+    eventually("the proxy is not connected", || has(0)).await;
+
+    // The shutdown lasts for as long as this session stands still.
+    let session = stage.director.client("pg01").await.unwrap();
+    let frozen = Pid::from_raw(value(&session, "SELECT pg_backend_pid()").await.parse().unwrap());
+    kill(frozen, Signal::SIGSTOP).unwrap();
+    let pause_ends = async {
+        eventually("the shutdown has begun", async || stage.director.client("pg01").await.is_err())
+            .await;
+        coordinator.signal(Signal::SIGTERM);
+        coordinator.ends().await;
+        let is_noticed = async || stage.log_of("app01/proxy").contains("proxy.outage.begin");
+        eventually("the proxy notices the shutdown", is_noticed).await;
+        are_held(&stage, &["app"]).await;
+        kill(frozen, Signal::SIGCONT).unwrap();
+    };
+    tokio::join!(stage.director.stop_primary(), pause_ends);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ use crate::{
             Cause, Outages,
             evidence::{Evidence, POLL_INTERVAL, QUERY_INTERVAL, SILENT_INTERVAL},
             memory::Memory,
-            probe::{self, Tripwire},
+            probe,
         },
         state::Leader,
     },
@@ -240,7 +240,7 @@ impl Outages {
         let ended = all::each(consoles, |console| async move {
             let mut to_kill = by_name::disconnect(&console, names, is_late).await?;
             // That also ends the clients that only wait, and a dead server acknowledges nothing.
-            if !to_kill.is_empty() && Tripwire::to(leader.server).await.is_err() {
+            if !to_kill.is_empty() && probe::knock(leader.server).await.is_err() {
                 to_kill.clear();
             }
             by_name::kill(&console, &to_kill).await

@@ -8,6 +8,7 @@ mod fence;
 mod memory;
 pub(crate) mod probe;
 mod served;
+mod tripwire;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,10 +33,7 @@ use crate::{
         proxy::{
             ProxyState, backoff,
             destinations::Destinations,
-            outage::{
-                memory::Memory,
-                probe::{Gone, Tripwire},
-            },
+            outage::{memory::Memory, probe::Gone, tripwire::Tripwire},
         },
     },
     manager::LockProbe,
@@ -44,8 +42,8 @@ use crate::{
 
 /// Interval between two checks whether PgBouncer has a connection to the primary, while it has none.
 const IDLE: Duration = Duration::from_secs(1);
-/// A [`Tripwire`] is replaced after this long, before Postgres' `authentication_timeout` ends it.
-const RENEWED: Duration = Duration::from_secs(30);
+/// Interval between two checks which ports of the primary PgBouncer uses, while it uses one.
+const IN_USE: Duration = Duration::from_secs(30);
 /// Interval between the first questions whether the primary is back.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a supervise is asked again that does not say whether its server accepts writes. It may be connecting.
@@ -144,7 +142,7 @@ impl Outages {
         let (mut ports, mut watchers) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let found = async {
-                sleep(if ports.is_empty() { IDLE } else { RENEWED }).await;
+                sleep(if ports.is_empty() { IDLE } else { IN_USE }).await;
                 self.ports().await
             };
             tokio::select! {
@@ -190,61 +188,88 @@ impl Outages {
         }
     }
 
-    /// Returns once `server` is gone. Watches only while PgBouncer is connected, and [`RENEWED`] longer, so an unused
-    /// primary has no watchers. A server that was never reached holds nobody.
+    /// Returns when a planned operation has `paused` PgBouncer, or else when none has.
+    async fn until_paused(&self, paused: bool) {
+        let _ = self.pauser.status().wait_for(|it| it.paused == paused).await;
+    }
+
+    /// Returns once `server` is gone. Watches only while PgBouncer is connected, and a little longer, so an unused primary
+    /// has no watchers.
     async fn until_gone(
         &self,
         server: SocketAddr,
         WatchStart { mut was_reached, mut is_new }: WatchStart,
         calm_until: Instant,
     ) -> Gone {
-        let (mut was_connected, mut is_announced) = (true, false);
         loop {
             let served = self.served(server).await;
             let is_connected = served.is_connected
                 || (std::mem::take(&mut is_new) && !served.databases.is_empty());
-            // A hold closes PgBouncer's connections, and so does a server that has stopped just now.
-            let is_used = is_connected || (was_reached && was_connected);
-            was_connected = is_connected;
-            if !is_used {
-                (was_reached, is_announced) = (false, false);
-                sleep(IDLE).await;
-                continue;
+            if is_connected || was_reached {
+                let gone = tokio::select! {
+                    gone = self.notice(server, was_reached, calm_until) => gone,
+                    () = self.until_unused(server, is_connected) => None,
+                };
+                if let Some(gone) = gone {
+                    return gone;
+                }
             }
-            let renewal = Instant::now() + RENEWED;
-            while Instant::now() < renewal {
-                match Tripwire::to(server).await {
-                    Ok(wire) => {
-                        was_reached = true;
-                        if !std::mem::replace(&mut is_announced, true) {
-                            info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
-                                "server" => %server);
-                        }
-                        if tokio::time::timeout_at(renewal, wire.trips()).await.is_err() {
-                            break;
-                        }
-                    }
-                    Err(_) if was_reached => {}
-                    Err(_) => {
-                        sleep(IDLE).await;
-                        break;
-                    }
+            was_reached = false;
+            sleep(IDLE).await;
+        }
+    }
+
+    /// Returns when two checks in a row have found no connection of PgBouncer to `server`. One check is not enough: a hold
+    /// closes these connections, and so does a server that has stopped just now.
+    async fn until_unused(&self, server: SocketAddr, mut was_connected: bool) {
+        loop {
+            sleep(IN_USE).await;
+            self.until_paused(false).await;
+            let is_connected = self.served(server).await.is_connected;
+            if !is_connected && !was_connected {
+                return;
+            }
+            was_connected = is_connected;
+        }
+    }
+
+    /// Watches `server` until it is gone. `None` if it has never accepted clients: such a server holds nobody.
+    async fn notice(
+        &self,
+        server: SocketAddr,
+        mut was_reached: bool,
+        calm_until: Instant,
+    ) -> Option<Gone> {
+        let mut is_announced = false;
+        loop {
+            // In a pause the primary may stop on purpose, and its shutdown must not wait for a connection of this proxy.
+            self.until_paused(false).await;
+            let trips = async {
+                let Some(wire) = Tripwire::set(server).await else { return };
+                was_reached = true;
+                if !std::mem::replace(&mut is_announced, true) {
+                    info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
+                        "server" => %server);
                 }
-                if self.pauser.status().borrow().paused {
-                    // The primary stops on purpose, and its shutdown would wait for each probe.
-                    let _ = self.pauser.status().wait_for(|it| !it.paused).await;
-                    continue;
+                wire.trips().await;
+            };
+            tokio::select! {
+                biased;
+                () = self.until_paused(true) => continue,
+                () = trips => {}
+            }
+            if !was_reached {
+                return None;
+            }
+            match tokio::join!(probe::accepts(server), self.served(server)) {
+                (Err(Gone::Refuses), _) => return Some(Gone::Refuses),
+                (Err(Gone::Silent), before)
+                    if Instant::now() >= calm_until
+                        && self.served(server).await.transactions == before.transactions =>
+                {
+                    return Some(Gone::Silent);
                 }
-                match tokio::join!(probe::accepts(server), self.served(server)) {
-                    (Err(Gone::Refuses), _) => return Gone::Refuses,
-                    (Err(Gone::Silent), before)
-                        if Instant::now() >= calm_until
-                            && self.served(server).await.transactions == before.transactions =>
-                    {
-                        return Gone::Silent;
-                    }
-                    _ => sleep(POLL_INTERVAL).await,
-                }
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -264,7 +289,7 @@ impl Outages {
             let status = self.pauser.status().borrow().clone();
             if status.paused && held.is_empty() {
                 // The primary was stopped on purpose. A hold just after that pause would end the first logins.
-                let _ = self.pauser.status().wait_for(|it| !it.paused).await;
+                self.until_paused(false).await;
                 return End::Returned;
             }
             let is_due = renewed.is_none_or(|at| at.elapsed() > LEASE / 8);

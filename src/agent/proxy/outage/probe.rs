@@ -3,7 +3,6 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use futures_util::future::select_ok;
-use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -42,28 +41,6 @@ pub(super) enum Answer {
     Late,
 }
 
-/// A connection on which nothing is sent. Postgres closes it when it stops or crashes, and the kernel within two seconds if
-/// the machine is silent. It costs Postgres an idle process, and none of its `max_connections`.
-pub(super) struct Tripwire(TcpStream);
-
-impl Tripwire {
-    /// Opens the connection to `server`.
-    pub(super) async fn to(server: SocketAddr) -> Result<Self, Gone> {
-        let stream = knock(server).await?;
-        // Without these, only a server that closes the connection is noticed.
-        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &1)
-            .and(setsockopt(&stream, sockopt::TcpKeepInterval, &1))
-            .and(setsockopt(&stream, sockopt::TcpKeepCount, &1))
-            .and(setsockopt(&stream, sockopt::KeepAlive, &true));
-        Ok(Self(stream))
-    }
-
-    /// Returns when the connection has ended. That alone proves nothing: [`accepts`] does.
-    pub(super) async fn trips(mut self) {
-        let _ = self.0.read(&mut [0]).await;
-    }
-}
-
 /// Whether the server would let a client log in that has a password. It may be a standby.
 pub(super) async fn accepts(server: SocketAddr) -> Result<Answer, Gone> {
     accepts_within(server, BUSY).await
@@ -88,7 +65,8 @@ async fn closes(server: SocketAddr) -> Option<bool> {
     Some(timeout(HANG, stream.read(&mut [0])).await.is_ok())
 }
 
-async fn accepts_within(server: SocketAddr, limit: Duration) -> Result<Answer, Gone> {
+/// The same as [`accepts`], with this `limit` for the answer.
+pub(super) async fn accepts_within(server: SocketAddr, limit: Duration) -> Result<Answer, Gone> {
     let stream = knock(server).await?;
     let mut config = tokio_postgres::Config::new();
     config.user(STRANGER).dbname("postgres").application_name("pgcm proxy");
@@ -115,7 +93,7 @@ pub(crate) async fn is_silent(server: SocketAddr) -> bool {
 }
 
 /// Connects to `server` with several overlapping attempts, so that one lost packet does not look like silence.
-async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
+pub(super) async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
     let attempts = (0..KNOCKS).map(|number| {
         Box::pin(async move {
             sleep(APART * number).await;
