@@ -4,6 +4,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm::model::STRANGER;
 use pgcm_testing::{Says, ends, equal, eventually};
 use tokio_postgres::Client;
 
@@ -131,6 +132,23 @@ async fn a_new_primary_is_watched_before_a_pool_has_logged_in_there() {
         async || stage.log_of("app01/proxy").matches("proxy.outage.watch").count() == 2;
     eventually("the proxy watches the new primary", is_watched).await;
     stage.director.stop_primary().await;
+    are_held(&stage, &["app"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_primary_that_stops_before_the_pause_has_ended_is_an_outage() {
+    let (stage, _client) = watched("10m").await;
+    // The proxy then follows and resumes in two calls.
+    stage.net.pretend_older(true);
+    let resume = stage.net.hold("app01/proxy", "resume", When::Before);
+    let _coordinator = stage.coordinator(Limits::PATIENT);
+    ends("the proxy is about to resume", resume.catches()).await;
+    let is_probed = async || stage.director.node("pg02").errors().contains(STRANGER);
+    eventually("the proxy has reached the new primary", is_probed).await;
+    stage.director.stop_primary().await;
+    resume.release();
+    let is_noticed = async || stage.log_of("app01/proxy").contains("proxy.outage.begin");
+    eventually("the proxy notices the outage", is_noticed).await;
     are_held(&stage, &["app"]).await;
 }
 

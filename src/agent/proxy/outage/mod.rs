@@ -42,7 +42,7 @@ use crate::{
 
 /// Interval between two checks whether PgBouncer has a connection to the primary, while it has none.
 const IDLE: Duration = Duration::from_secs(1);
-/// Interval between two checks which ports of the primary PgBouncer uses, while it uses one.
+/// Interval between two checks whether, and at which ports, PgBouncer uses the primary, while it does.
 const IN_USE: Duration = Duration::from_secs(30);
 /// Interval between the first questions whether the primary is back.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -188,13 +188,13 @@ impl Outages {
         }
     }
 
-    /// Returns when a planned operation has `paused` PgBouncer, or else when none has.
+    /// Returns when a planned operation pauses PgBouncer, or, if `paused` is false, when no operation does.
     async fn until_paused(&self, paused: bool) {
         let _ = self.pauser.status().wait_for(|it| it.paused == paused).await;
     }
 
     /// Returns once `server` is gone. Watches only while PgBouncer is connected, and a little longer, so an unused primary
-    /// has no watchers.
+    /// has no watchers. A server that was never reached holds nobody.
     async fn until_gone(
         &self,
         server: SocketAddr,
@@ -205,13 +205,11 @@ impl Outages {
             let served = self.served(server).await;
             let is_connected = served.is_connected
                 || (std::mem::take(&mut is_new) && !served.databases.is_empty());
-            if is_connected || was_reached {
-                let gone = tokio::select! {
-                    gone = self.notice(server, was_reached, calm_until) => gone,
-                    () = self.until_unused(server, is_connected) => None,
-                };
-                if let Some(gone) = gone {
-                    return gone;
+            // This does not wait for the end of a pause: a new primary may be gone by then.
+            if was_reached || (is_connected && probe::accepts(server).await.is_ok()) {
+                tokio::select! {
+                    gone = self.notice(server, calm_until) => return gone,
+                    () = self.until_unused(server, is_connected) => {}
                 }
             }
             was_reached = false;
@@ -233,20 +231,14 @@ impl Outages {
         }
     }
 
-    /// Watches `server` until it is gone. `None` if it has never accepted clients: such a server holds nobody.
-    async fn notice(
-        &self,
-        server: SocketAddr,
-        mut was_reached: bool,
-        calm_until: Instant,
-    ) -> Option<Gone> {
+    /// Watches `server`, which was reached before, until it is gone.
+    async fn notice(&self, server: SocketAddr, calm_until: Instant) -> Gone {
         let mut is_announced = false;
         loop {
             // In a pause the primary may stop on purpose, and its shutdown must not wait for a connection of this proxy.
             self.until_paused(false).await;
             let trips = async {
                 let Some(wire) = Tripwire::set(server).await else { return };
-                was_reached = true;
                 if !std::mem::replace(&mut is_announced, true) {
                     info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
                         "server" => %server);
@@ -258,16 +250,13 @@ impl Outages {
                 () = self.until_paused(true) => continue,
                 () = trips => {}
             }
-            if !was_reached {
-                return None;
-            }
             match tokio::join!(probe::accepts(server), self.served(server)) {
-                (Err(Gone::Refuses), _) => return Some(Gone::Refuses),
+                (Err(Gone::Refuses), _) => return Gone::Refuses,
                 (Err(Gone::Silent), before)
                     if Instant::now() >= calm_until
                         && self.served(server).await.transactions == before.transactions =>
                 {
-                    return Some(Gone::Silent);
+                    return Gone::Silent;
                 }
                 _ => sleep(POLL_INTERVAL).await,
             }

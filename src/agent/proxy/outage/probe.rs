@@ -19,7 +19,7 @@ const APART: Duration = Duration::from_millis(50);
 /// A machine counts as silent if it answers no attempt to connect within this time.
 pub(in crate::agent::proxy) const SILENCE: Duration = Duration::from_millis(500);
 /// How long a server may take to answer a login. A slower one counts as busy, not as gone.
-const BUSY: Duration = Duration::from_millis(500);
+pub(super) const BUSY: Duration = Duration::from_millis(500);
 /// A server hangs if it does not even ask for a password within this time.
 const HANG: Duration = Duration::from_secs(3);
 
@@ -113,11 +113,13 @@ pub(super) async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use pgcm_testing::ends;
     use tokio::net::TcpListener;
 
     use super::*;
+
+    pub(crate) const ASKS_FOR_A_PASSWORD: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
 
     fn error(code: &str) -> Vec<u8> {
         let fields = format!("SFATAL\0C{code}\0Mno\0\0");
@@ -127,9 +129,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_server_that_accepts_nobody_is_gone() {
-        let asks_for_a_password = b"R\0\0\0\x08\0\0\0\x03".to_vec();
         for (answer, expected) in [
-            (Some(asks_for_a_password), Ok(Answer::Accepts)),
+            (Some(ASKS_FOR_A_PASSWORD.to_vec()), Ok(Answer::Accepts)),
             // No entry in pg_hba.conf, and too many clients.
             (Some(error("28000")), Ok(Answer::Accepts)),
             (Some(error("53300")), Ok(Answer::Accepts)),

@@ -1,8 +1,8 @@
 //! Notices at once when a Postgres stops, by a connection on which nothing is sent.
 //!
-//! A shutdown closes only the connections that Postgres took while it accepted clients. A later connection shows nothing,
-//! and before version 18 the shutdown even waits for it. So a connection is kept only if Postgres was seen running after
-//! the connection was opened.
+//! A fast shutdown closes only the connections that Postgres took while it accepted clients. A later connection shows
+//! nothing, and before version 18 the shutdown even waits for it. So a connection is kept only if Postgres was seen running
+//! after the connection was opened.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,13 +31,21 @@ pub(super) struct Tripwire {
 impl Tripwire {
     /// Connects to `server`. `None` unless the server accepts clients after that.
     pub(super) async fn set(server: SocketAddr) -> Option<Self> {
-        let mut wire = Self::open(server).await?;
-        let answer = tokio::select! {
-            // A server whose logins are slow, perhaps because of its DNS, must be watched too.
-            answer = probe::accepts_within(server, LIFETIME) => answer,
-            () = wire.ends() => return None,
-        };
-        (answer == Ok(Answer::Accepts)).then_some(wire)
+        // At the end of a shutdown, Postgres leaves the login unanswered and waits for the connection. So the first limit is
+        // short. It grows, because a server whose logins are slow must be watched too.
+        let mut limit = probe::BUSY;
+        while limit < LIFETIME {
+            let mut wire = Self::open(server).await?;
+            let answer = tokio::select! {
+                answer = probe::accepts_within(server, limit) => answer.ok()?,
+                () = wire.ends() => return None,
+            };
+            match answer {
+                Answer::Accepts => return Some(wire),
+                Answer::Late => limit *= 2,
+            }
+        }
+        None
     }
 
     /// Returns when the connection has ended, or cannot be replaced. That alone proves nothing: [`probe::accepts`] does.
@@ -48,8 +56,8 @@ impl Tripwire {
         }
     }
 
-    /// A new connection, if this one stays open next to it for the `overlap`. Unlike a login, that leaves no line in the
-    /// log of Postgres.
+    /// A new connection, if this one stays open next to it for the `overlap`. Unlike a login, that leaves no error in the
+    /// log of Postgres. It misses a smart shutdown, which closes no connection.
     async fn replace(mut self, overlap: Duration) -> Option<Self> {
         let next = Self::open(self.server).await?;
         timeout(overlap, self.ends()).await.is_err().then_some(next)
@@ -73,16 +81,19 @@ impl Tripwire {
 #[cfg(test)]
 mod tests {
     use pgcm_testing::ends;
-    use tokio::net::TcpListener;
+    use tokio::{io::AsyncWriteExt, net::TcpListener, time::sleep};
 
     use super::*;
 
-    /// A listener, a connection to it, and the listener's end of that connection.
-    async fn connected() -> (TcpListener, Tripwire, TcpStream) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let wire = Tripwire::open(listener.local_addr().expect("bound")).await.expect("open");
-        let accepted = accept(&listener).await;
-        (listener, wire, accepted)
+    /// A connection to a listener, and the listener's end of it.
+    async fn connected(listener: &TcpListener) -> (Tripwire, TcpStream) {
+        let server = listener.local_addr().expect("bound");
+        let stream = TcpStream::connect(server).await.expect("connected");
+        (Tripwire { server, stream, opened: Instant::now() }, accept(listener).await)
+    }
+
+    async fn listen() -> TcpListener {
+        TcpListener::bind("127.0.0.1:0").await.expect("a port")
     }
 
     async fn accept(listener: &TcpListener) -> TcpStream {
@@ -95,7 +106,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_connection_is_closed_if_a_shutdown_ends_the_old_one() {
-        let (listener, wire, old) = connected().await;
+        let listener = listen().await;
+        let (wire, old) = connected(&listener).await;
         let shutdown = async {
             let late = accept(&listener).await;
             drop(old);
@@ -107,10 +119,34 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_stays_open_is_replaced_and_the_new_one_trips() {
-        let (listener, wire, old) = connected().await;
+        let listener = listen().await;
+        let (wire, old) = connected(&listener).await;
         let next = wire.replace(Duration::from_millis(1)).await.expect("replaced");
         is_closed(old).await;
-        drop(accept(&listener).await);
+        drop(listener);
         ends("it trips", next.trips()).await;
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_while_the_login_has_no_answer_and_kept_once_a_slow_login_has_one()
+     {
+        let listener = listen().await;
+        let server = listener.local_addr().expect("bound");
+        let serves = async {
+            is_closed(accept(&listener).await).await;
+            loop {
+                let mut client = accept(&listener).await;
+                tokio::spawn(async move {
+                    if client.read(&mut [0; 1000]).await.is_ok_and(|bytes| bytes > 0) {
+                        sleep(probe::BUSY * 3 / 2).await;
+                        let _ = client.write_all(probe::tests::ASKS_FOR_A_PASSWORD).await;
+                    }
+                });
+            }
+        };
+        tokio::select! {
+            wire = ends("the server is watched", Tripwire::set(server)) => assert!(wire.is_some()),
+            () = serves => {}
+        }
     }
 }
