@@ -24,6 +24,7 @@ pub mod remote;
 mod replay;
 pub mod server_log;
 pub mod session;
+pub mod silent_clients;
 pub mod standby;
 pub mod terminated;
 pub mod upgrade;

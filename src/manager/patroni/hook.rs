@@ -20,6 +20,7 @@ use pgcm_postgres::{
     control_file::ControlFile,
     observer::LocalPostgres,
     pid_file::{PidFile, is_server},
+    silent_clients,
 };
 use pgcm_system::{poll, span::millis, stop_notice::LONGEST};
 use slog::{Logger, info, warn};
@@ -152,9 +153,8 @@ impl Hook {
             let _ = timeout(CHECKPOINT_LIMIT, self.await_checkpoint(server.data.clone())).await;
             sleep(STOP_LIMIT).await;
         };
-        let is_gone = || server.is_gone();
         let has_ended = tokio::select! {
-            has_ended = poll::until(CHECKPOINT_LIMIT + STOP_LIMIT, POLL_INTERVAL, is_gone) => has_ended,
+            has_ended = server.await_end(CHECKPOINT_LIMIT + STOP_LIMIT, &self.log) => has_ended,
             () = patience => false,
         };
         if !has_ended {
@@ -220,6 +220,19 @@ impl Postmaster {
             true => kill(self.pid, Signal::SIGINT).is_ok(),
             false => caller.interrupt(self.pid.as_raw()),
         }
+    }
+
+    /// Waits for the end of the shutdown, and disconnects the clients that delay it. False if `limit` has passed.
+    async fn await_end(&self, limit: Duration, log: &Logger) -> bool {
+        let ends = poll::until(limit, POLL_INTERVAL, || self.is_gone());
+        if !self.is_visible {
+            return ends.await;
+        }
+        let report = |silent: u32| {
+            info!(log, "the shutdown does not wait for a client that has connected and not sent its login";
+                "event" => "patroni.stop.disconnect", "pid" => silent);
+        };
+        silent_clients::disconnect_during(self.pid.as_raw().cast_unsigned(), ends, report).await
     }
 
     fn is_gone(&self) -> bool {

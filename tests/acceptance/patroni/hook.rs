@@ -75,6 +75,32 @@ async fn the_hook_waits_for_a_slow_shutdown_checkpoint() {
     assert_eq!(stops(&cluster, since).await, rounds());
 }
 
+/// Connects during the shutdown, and sends nothing for as long as Postgres keeps the connection.
+const HOOK_WITH_A_SILENT_CLIENT: &str = r#"cat > /var/lib/postgresql/silent-hook <<'END'
+pid=$(psql -XAtc "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+kill -STOP $pid
+(
+  while pg_isready --quiet; do sleep 0.05; done
+  exec 3<> /dev/tcp/127.0.0.1/5432
+  # Postgres takes connections in their order, so it has the silent one when it answers here.
+  pg_isready --quiet --host 127.0.0.1
+  kill -CONT $pid
+  cat <&3
+) > /dev/null 2>&1 &
+exec /usr/bin/pgcm before-stop
+END"#;
+
+#[tokio::test]
+async fn the_shutdown_does_not_wait_for_a_client_that_connects_meanwhile_and_sends_nothing() {
+    let cluster = Cluster::whole().await;
+    let since = clock::unix_ms();
+    let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
+    cluster.shell_on_nodes(HOOK_WITH_A_SILENT_CLIENT).await;
+    run_before_stop(&cluster, "bash /var/lib/postgresql/silent-hook").await;
+    failovers(&cluster, "with a silent client").await;
+    assert_eq!(stops(&cluster, since).await, rounds());
+}
+
 /// Runs pgcm's command as Patroni does, and notes how many milliseconds that takes.
 const TIMED_HOOK: &str = "cat > /var/lib/postgresql/timed-hook <<'END'
 begun=${EPOCHREALTIME/./}

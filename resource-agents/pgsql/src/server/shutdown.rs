@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use pgcm_system::{error::chain, proc};
+use pgcm_postgres::silent_clients;
+use pgcm_system::error::chain;
 use slog::{info, warn};
-use tokio::time::Instant;
 
 use crate::{context::Agent, failure::Failure, postgres::control_data::ControlData};
 
@@ -14,9 +14,6 @@ const RECEIVER_ENDS: Duration = Duration::from_secs(3);
 
 /// How long a walsender may take to end before it gets another signal.
 const WALSENDER_ENDS: Duration = Duration::from_millis(20);
-
-/// How long a client may send nothing before a shutdown no longer waits for it.
-const SILENT_CLIENT: Duration = Duration::from_millis(100);
 
 /// How long reading the control file may take. Only an overloaded machine needs more than a moment.
 const CONTROL_FILE: Duration = Duration::from_secs(20);
@@ -42,49 +39,32 @@ pub(crate) async fn end(agent: &Agent, pid: u32, patience: Duration) -> Result<(
     });
     agent.postmaster.signal(pid, Signal::SIGINT)?;
     let first = patience.min(RECEIVER_ENDS);
-    if await_end(agent, pid, first).await? {
+    if await_end(agent, pid, first).await {
         return end_orphans(agent).await;
     }
     let receiver = agent.postmaster.walreceiver();
-    if receiver.is_none() && await_end(agent, pid, patience - first).await? {
+    if receiver.is_none() && await_end(agent, pid, patience - first).await {
         return end_orphans(agent).await;
     }
     warn!(agent.log, "the fast shutdown takes too long, starting an immediate one";
         "event" => "agent.shutdown.escalate", "patience_ms" => patience.as_millis(),
         "walreceiver" => receiver);
     agent.postmaster.signal(pid, Signal::SIGQUIT)?;
-    if !await_end(agent, pid, agent.left() / 2).await? {
+    if !await_end(agent, pid, agent.left() / 2).await {
         agent.postmaster.signal(pid, Signal::SIGKILL)?;
         agent.postmaster.gone(pid, agent.left() / 2).await;
     }
     end_orphans(agent).await
 }
 
-/// Waits until the postmaster `pid` has shut down, and ends the connections that keep it from that. Returns false if
+/// Waits until the postmaster `pid` has shut down, and disconnects the clients that keep it from that. Returns false if
 /// `limit` has passed.
-///
-/// Before version 18, Postgres waits for a client that has connected during the shutdown, only to refuse its login. If that
-/// client sends nothing, as a port scanner may, Postgres waits until its `authentication_timeout`.
-async fn await_end(agent: &Agent, pid: u32, limit: Duration) -> Result<bool, Failure> {
-    let (begun, mut before) = (Instant::now(), Vec::new());
-    while !agent
-        .postmaster
-        .gone(pid, SILENT_CLIENT.min(limit.saturating_sub(begun.elapsed())))
-        .await
-    {
-        if begun.elapsed() >= limit {
-            return Ok(false);
-        }
-        // The process for a client gets its title from the login. Other processes lack one only for a moment.
-        let untitled = proc::untitled_children(pid);
-        for &silent in untitled.iter().filter(|it| before.contains(*it)) {
-            agent.postmaster.signal(silent, Signal::SIGTERM)?;
-            info!(agent.log, "the shutdown does not wait for a client that has connected and sends nothing";
-                "event" => "agent.shutdown.disconnect", "pid" => silent);
-        }
-        before = untitled;
-    }
-    Ok(true)
+async fn await_end(agent: &Agent, pid: u32, limit: Duration) -> bool {
+    let report = |silent: u32| {
+        info!(agent.log, "the shutdown does not wait for a client that has connected and not sent its login";
+            "event" => "agent.shutdown.disconnect", "pid" => silent);
+    };
+    silent_clients::disconnect_during(pid, agent.postmaster.gone(pid, limit), report).await
 }
 
 /// Ends those of `walsenders` that still run, because a shutdown waits for their receivers. Returns which ones.
