@@ -24,6 +24,7 @@ use crate::{
         ConsoleError,
         all::{self, Failure},
         by_name,
+        shown::ShownDatabase,
     },
 };
 
@@ -161,24 +162,28 @@ impl Inner {
             // PgBouncer does not list an idle database of the entry `*`, but it is still paused.
             .chain(databases.iter().filter(|it| named.contains_key(*it)).cloned())
             .collect();
-        let new: Vec<&str> =
-            ours.iter().filter(|it| !named.contains_key(*it)).map(String::as_str).collect();
+        let has_new = ours.iter().any(|it| !named.contains_key(it));
         named.extend(ours.iter().map(|name| (name.clone(), expiry)));
-        if !new.is_empty() {
+        if has_new {
             self.record(named.keys())?;
-            info!(self.log, "single databases are paused, their clients wait"; "event" => "pause.database.begin",
-                "databases" => new.join(","), "expiry_ms" => millis(expiry.saturating_duration_since(Instant::now())));
         }
         self.book().databases = named;
         self.publish();
         let logins = end.map(|end| by_name::Logins { end, ended: &self.ended_logins.count });
+        let flows = |it: &&ShownDatabase| !it.paused && ours.contains(&it.name);
         let paused = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
-            let flowing = known[place].iter().filter(|it| !it.paused && ours.contains(&it.name));
-            let names: Vec<String> = flowing.map(|it| it.name.clone()).collect();
+            let names = Vec::from_iter(known[place].iter().filter(flows).map(|it| it.name.clone()));
             async move { by_name::pause(&console, &names, logins).await }
         });
-        paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
+        paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)?;
+        let paused = BTreeSet::from_iter(known.iter().flatten().filter(flows).map(|it| &*it.name));
+        if !paused.is_empty() {
+            info!(self.log, "single databases are paused, their clients wait"; "event" => "pause.database.begin",
+                "databases" => Vec::from_iter(paused).join(","),
+                "expiry_ms" => millis(expiry.saturating_duration_since(Instant::now())));
+        }
+        Ok(())
     }
 
     /// Waits until the paused `databases` have no open transaction, at most until `end`.
