@@ -24,7 +24,6 @@ use crate::{
         ConsoleError,
         all::{self, Failure},
         by_name,
-        shown::ShownDatabase,
     },
 };
 
@@ -170,20 +169,21 @@ impl Inner {
         self.book().databases = named;
         self.publish();
         let logins = end.map(|end| by_name::Logins { end, ended: &self.ended_logins.count });
-        let flows = |it: &&ShownDatabase| !it.paused && ours.contains(&it.name);
-        let paused = all::each(consoles, |console| {
+        let answers = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
-            let names = Vec::from_iter(known[place].iter().filter(flows).map(|it| it.name.clone()));
-            async move { by_name::pause(&console, &names, logins).await }
+            let flowing = known[place].iter().filter(|it| !it.paused && ours.contains(&it.name));
+            let names: Vec<String> = flowing.map(|it| it.name.clone()).collect();
+            async move { by_name::pause(&console, &names, logins).await.map(|()| names) }
         });
-        paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)?;
-        let paused = BTreeSet::from_iter(known.iter().flatten().filter(flows).map(|it| &*it.name));
+        let answers = answers.await;
+        let paused: BTreeSet<&str> =
+            answers.iter().flatten().flatten().map(String::as_str).collect();
         if !paused.is_empty() {
             info!(self.log, "single databases are paused, their clients wait"; "event" => "pause.database.begin",
                 "databases" => Vec::from_iter(paused).join(","),
                 "expiry_ms" => millis(expiry.saturating_duration_since(Instant::now())));
         }
-        Ok(())
+        answers.into_iter().try_for_each(|it| it.map(drop)).map_err(refusal)
     }
 
     /// Waits until the paused `databases` have no open transaction, at most until `end`.
