@@ -16,7 +16,7 @@ use tokio::time::sleep;
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// Awaits the `shutdown` of the `postmaster`, and meanwhile ends each of its processes whose client has sent no login.
-/// `report` gets the ID of each such process.
+/// `report` gets the ID of each such process. Call this only if [the titles show](proc::has_titled_child).
 pub async fn disconnect_during<T>(
     postmaster: u32,
     shutdown: impl Future<Output = T>,

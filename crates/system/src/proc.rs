@@ -41,16 +41,26 @@ pub fn command_line(pid: u32) -> String {
     String::from_utf8_lossy(&line).into_owned()
 }
 
-/// The children of a process with one thread that still have its command line: they have neither started a program
-/// nor set a title.
+/// The children of a process that still have its command line: they have neither started a program nor set a title.
 pub fn untitled_children(parent: u32) -> Vec<u32> {
     let line = command_line(parent);
+    let mut children = children(parent);
+    children.retain(|&pid| !line.is_empty() && command_line(pid) == line);
+    children
+}
+
+/// Whether a child of a process has another command line than that process. An emulator such as QEMU hides all titles.
+pub fn has_titled_child(parent: u32) -> bool {
+    let line = command_line(parent);
+    children(parent).into_iter().map(command_line).any(|it| !it.is_empty() && it != line)
+}
+
+/// The children of a process that has one thread.
+fn children(parent: u32) -> Vec<u32> {
     let is_child = |pid: u32| stat(pid).is_some_and(|it| it.ppid.cast_unsigned() == parent);
     // Not every kernel lists the children. Looking at thousands of processes instead takes a while.
     let listed = process(parent).and_then(|it| it.task_main_thread().ok()?.children().ok());
-    let mut children = listed.unwrap_or_else(|| pids().filter(|&pid| is_child(pid)).collect());
-    children.retain(|&pid| !line.is_empty() && command_line(pid) == line);
-    children
+    listed.unwrap_or_else(|| pids().filter(|&pid| is_child(pid)).collect())
 }
 
 /// The variables that a process was started with. Empty if it has ended, or belongs to another user.

@@ -22,7 +22,7 @@ use pgcm_postgres::{
     pid_file::{PidFile, is_server},
     silent_clients,
 };
-use pgcm_system::{poll, span::millis, stop_notice::LONGEST};
+use pgcm_system::{poll, proc, span::millis, stop_notice::LONGEST};
 use slog::{Logger, info, warn};
 use tokio::{
     task::spawn_blocking,
@@ -198,6 +198,7 @@ impl Hook {
         Some(Postmaster {
             pid: Pid::from_raw(i32::try_from(pid).ok()?),
             is_visible: is_server(pid),
+            shows_titles: proc::has_titled_child(pid),
             data,
         })
     }
@@ -207,6 +208,8 @@ struct Postmaster {
     pid: Pid,
     /// False if supervise runs in a container that does not share its processes with Postgres.
     is_visible: bool,
+    /// Without titles, its walsenders and its archiver would look like the processes of silent clients.
+    shows_titles: bool,
     data: PathBuf,
 }
 
@@ -225,7 +228,7 @@ impl Postmaster {
     /// Waits for the end of the shutdown, and disconnects the clients that delay it. False if `limit` has passed.
     async fn await_end(&self, limit: Duration, log: &Logger) -> bool {
         let ends = poll::until(limit, POLL_INTERVAL, || self.is_gone());
-        if !self.is_visible {
+        if !(self.is_visible && self.shows_titles) {
             return ends.await;
         }
         let report = |silent: u32| {
