@@ -61,6 +61,8 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     assert_eq!(events[0], begun[0], "{events:?}");
     assert!(events.is_sorted(), "{events:?}");
 
+    // Pacemaker fences the node before it promotes another one, and would switch it off again.
+    cluster.has_other_primary_than(&target).await;
     cluster.start(&target).await;
     cluster.becomes_whole().await;
     for node in NODES {

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use pgcm_system::clock;
-use pgcm_testing::{Says, ends, eventually, eventually_within, goal};
+use pgcm_testing::{Says, ends, eventually, goal};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, NODES, RECOVERY},
+        cluster::{Cluster, NODES},
         load::{Load, connect_to_database},
     },
     interruptions::{CONNECT, CUT_OFF},
@@ -133,11 +133,7 @@ async fn the_machine_is_cut_off() {
         // If it is fenced, it has no rules any more.
         let _connected = cluster.afterwards(primary, CONNECT);
         cluster.shell(primary, CUT_OFF).await;
-        let has_moved = async || {
-            let status = cluster.status_if_any().await.unwrap_or_default();
-            status["cluster"]["primary"]["name"].as_str().is_some_and(|name| name != primary)
-        };
-        eventually_within(RECOVERY, "another node is the primary", has_moved).await;
+        cluster.has_other_primary_than(primary).await;
     })
     .await;
 }

@@ -78,6 +78,15 @@ impl Cluster {
         recovers("the cluster is whole", || self.missing()).await;
     }
 
+    /// Waits until another node than `old` is the primary.
+    pub(crate) async fn has_other_primary_than(&self, old: &str) {
+        let has_moved = async || {
+            let status = self.status_if_any().await.unwrap_or_default();
+            status["cluster"]["primary"]["name"].as_str().is_some_and(|name| name != old)
+        };
+        eventually_within(RECOVERY, "another node is the primary", has_moved).await;
+    }
+
     /// The node whose controller decides.
     pub(crate) async fn dc(&self) -> &'static str {
         eventually("a node knows a DC", || async {
