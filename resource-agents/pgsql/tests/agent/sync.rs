@@ -8,7 +8,9 @@ use std::{
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    PROBE, attributes,
+    PROBE,
+    action::Running,
+    attributes,
     cluster::Cluster,
     follows,
     window::{Missed, until_in_time},
@@ -237,6 +239,47 @@ fn a_standby_that_is_stopped_lets_the_primary_go_first() {
         cluster.settle("pg01", "pg02");
         cluster.act("pg02", "stop").with(0).logged("agent.stop.awaited");
         assert!(fs::exists(cluster.path("pg02-data")).expect("readable"));
+        Ok(())
+    });
+}
+
+/// Begins to stop the synchronous standby pg02, next to the standby pg03.
+fn stop_next_to_a_successor() -> (Cluster, Running) {
+    let cluster = Cluster::pair();
+    cluster.add("pg03");
+    eventually("pg03 could become synchronous", || {
+        cluster.act("pg03", "monitor").with(0);
+        cluster.act("pg01", "monitor").with(8);
+        equal(cluster.value("pg03", "Postgresql-status"), "HS:potential")
+    });
+    let stop = cluster.begin("pg02", "stop", &[]);
+    eventually("pg02 says that it goes", || {
+        equal(cluster.value("pg02", "Postgresql-status"), "STOP")
+    });
+    (cluster, stop)
+}
+
+#[test]
+fn the_stop_of_a_synchronous_standby_waits_until_its_successor_is_recorded_but_not_for_ever() {
+    until_in_time(|| {
+        let (cluster, stop) = stop_next_to_a_successor();
+        cluster.act("pg01", "monitor").with(8);
+        let said = stop.end().with(0).stderr;
+        if said.contains("agent.stop.awaited") || said.contains("agent.stop.unreplaced") {
+            return Err(Missed("the monitor of the primary was too slow"));
+        }
+        attributes(&cluster, "pg03", "HS:sync", "STREAMING|SYNC", "100");
+        Ok(())
+    });
+    until_in_time(|| {
+        let (cluster, stop) = stop_next_to_a_successor();
+        // As if the monitor of the primary hung before it has recorded that.
+        cluster.alter_system("pg01", "synchronous_standby_names = pg03");
+        let ended = stop.end().with(0);
+        if ended.stderr.contains("agent.stop.awaited") {
+            return Err(Missed("the primary was changed too late"));
+        }
+        ended.logged("agent.stop.unreplaced");
         Ok(())
     });
 }
