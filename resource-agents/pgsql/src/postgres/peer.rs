@@ -14,10 +14,19 @@ const MAY_REWIND: &str =
 const TABLESPACES: &str = "select oid, pg_tablespace_location(oid) from pg_tablespace
  where pg_tablespace_location(oid) like '/%'";
 
-/// Whether the node's commits wait for `standby`, according to its `synchronous_standby_names`.
+/// The standbys that the node's commits wait for. `None` if its `synchronous_standby_names` is not from pgcm.
+pub(crate) async fn sync_name(remote: &Remote) -> Result<Option<SyncName>, SqlError> {
+    Ok(SyncName::parse(remote.ask("SHOW synchronous_standby_names").await?.trim()))
+}
+
+/// Whether the node's commits wait for `standby`.
 pub(crate) async fn waits_for(remote: &Remote, standby: &str) -> Result<bool, SqlError> {
-    let setting = remote.ask("SHOW synchronous_standby_names").await?;
-    Ok(SyncName::parse(setting.trim()).is_some_and(|name| name.names(standby)))
+    Ok(sync_name(remote).await?.is_some_and(|name| name.names(standby)))
+}
+
+/// Whether the node accepts writes. A demoted primary keeps its attributes for a while, so only the server can tell.
+pub(crate) async fn is_writable(remote: &Remote) -> Result<bool, SqlError> {
+    Ok(remote.ask("SHOW transaction_read_only").await?.trim() == "off")
 }
 
 /// The identity of the node and the history of its timeline.

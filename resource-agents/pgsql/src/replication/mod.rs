@@ -7,6 +7,7 @@ pub(crate) mod archive;
 pub(crate) mod candidate;
 mod cascade;
 pub(crate) mod demoted;
+pub(crate) mod departure;
 pub(crate) mod minimums;
 pub(crate) mod primary;
 pub(crate) mod quorum_plan;

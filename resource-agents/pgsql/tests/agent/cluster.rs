@@ -326,7 +326,7 @@ impl Cluster {
         self.act(node, "stop").with(0);
     }
 
-    fn is_gone(&self, node: &str) {
+    pub(crate) fn is_gone(&self, node: &str) {
         eventually(&format!("all processes of {node} end"), || {
             equal(self.act_with(node, "monitor", PROBE).code, 7)
         });

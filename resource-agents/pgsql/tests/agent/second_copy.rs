@@ -183,7 +183,7 @@ fn a_second_copy_that_needs_a_moment_for_the_last_wal_counts() {
 #[test]
 fn a_new_primary_that_no_standby_follows_does_not_wait_for_one() {
     let cluster = three("sync");
-    cluster.act("pg03", "stop").with(0);
+    cluster.halt("pg03");
     cluster.alter_system("pg02", "wal_retrieve_retry_interval = '1h'");
     cluster.act("pg01", "demote").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);

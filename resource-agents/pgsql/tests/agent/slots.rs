@@ -142,7 +142,7 @@ fn comes_back_to_the_new_primary(parameters: &[(&'static str, &str)]) -> Option<
         cluster.act("pg02", "monitor").with(0);
         cluster.act("pg03", "monitor").with(0);
     }
-    cluster.act("pg03", "stop").with(0);
+    cluster.halt("pg03");
     for _ in 0..5 {
         cluster.sql("pg01", "select pg_switch_wal() from pg_logical_emit_message(false, 'a', 'b')");
         catches_up(&cluster, "pg01", "pg02");
@@ -214,7 +214,7 @@ fn slots_on_a_standby_move_with_their_nodes_and_wait_for_an_absent_one() {
     moved("pgcm_pg01");
     moved("pgcm_pg03");
 
-    cluster.act("pg03", "stop").with(0);
+    cluster.halt("pg03");
     grow(&cluster, "pg01", 6);
     forget_wal(&cluster, "pg01", "pg02");
     moved("pgcm_pg01");

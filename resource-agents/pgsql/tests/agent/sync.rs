@@ -5,11 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nix::sys::signal::Signal;
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     PROBE,
-    action::Running,
+    action::{REGULAR, Running},
     attributes,
     cluster::Cluster,
     follows,
@@ -230,7 +231,7 @@ fn a_standby_that_is_stopped_lets_the_primary_go_first() {
         };
         let let_go = when("pg01", "\"synchronous_standby_names\" changed to \"\"");
         assert!(let_go <= when("pg02", "fast shutdown request"), "nobody waits for pg02 by then");
-        ended.never_logged("agent.stop.awaited");
+        ended.never_logged("agent.stop.awaited").never_logged("agent.stop.unrecorded");
         ended.with(0);
         cluster.sql("pg01", "create table nobody_waits ()");
         attributes(&cluster, "pg02", "STOP", "DISCONNECT", "");
@@ -243,8 +244,8 @@ fn a_standby_that_is_stopped_lets_the_primary_go_first() {
     });
 }
 
-/// Begins to stop the synchronous standby pg02, next to the standby pg03.
-fn stop_next_to_a_successor() -> (Cluster, Running) {
+/// pg02 is the synchronous standby, and pg03 a potential one.
+fn two_standbys() -> Cluster {
     let cluster = Cluster::pair();
     cluster.add("pg03");
     eventually("pg03 could become synchronous", || {
@@ -252,34 +253,80 @@ fn stop_next_to_a_successor() -> (Cluster, Running) {
         cluster.act("pg01", "monitor").with(8);
         equal(cluster.value("pg03", "Postgresql-status"), "HS:potential")
     });
-    let stop = cluster.begin("pg02", "stop", &[]);
-    eventually("pg02 says that it goes", || {
-        equal(cluster.value("pg02", "Postgresql-status"), "STOP")
-    });
+    cluster
+}
+
+/// Begins to stop `node`, one of [`two_standbys`].
+fn stop_one_of_two_standbys(node: &str) -> (Cluster, Running) {
+    let cluster = two_standbys();
+    let stop = cluster.begin(node, "stop", &[]);
+    eventually("it says that it goes", || equal(cluster.value(node, "Postgresql-status"), "STOP"));
     (cluster, stop)
 }
 
 #[test]
-fn the_stop_of_a_synchronous_standby_waits_until_its_successor_is_recorded_but_not_for_ever() {
-    until_in_time(|| {
-        let (cluster, stop) = stop_next_to_a_successor();
-        cluster.act("pg01", "monitor").with(8);
-        let said = stop.end().with(0).stderr;
-        if said.contains("agent.stop.awaited") || said.contains("agent.stop.unreplaced") {
-            return Err(Missed("the monitor of the primary was too slow"));
+fn the_stop_of_any_standby_waits_until_the_primary_has_recorded_it() {
+    for (leaving, staying) in [("pg02", "pg03"), ("pg03", "pg02")] {
+        until_in_time(|| {
+            let (cluster, stop) = stop_one_of_two_standbys(leaving);
+            if leaving == "pg03" {
+                // Nothing else can keep its stop from ending now.
+                eventually("its Postgres has ended", || {
+                    !cluster.path("pg03-data/postmaster.pid").exists()
+                });
+            }
+            let monitor = cluster.begin("pg01", "monitor", &[REGULAR]);
+            let said = stop.end().with(0).stderr;
+            if ["awaited", "unheard", "unseen", "unrecorded"]
+                .iter()
+                .any(|it| said.contains(&format!("agent.stop.{it}")))
+            {
+                return Err(Missed("the primary was too slow"));
+            }
+            attributes(&cluster, staying, "HS:sync", "STREAMING|SYNC", "100");
+            assert_eq!(cluster.value(leaving, "Postgresql-data-status"), "DISCONNECT");
+            monitor.end().with(8);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_stop_of_a_standby_ends_although_the_primary_records_nothing() {
+    for leaving in ["pg02", "pg03"] {
+        until_in_time(|| {
+            let (cluster, stop) = stop_one_of_two_standbys(leaving);
+            if leaving == "pg02" {
+                // As if the monitor of the primary hung after this step.
+                cluster.alter_system("pg01", r#"synchronous_standby_names = '"pg03"'"#);
+            }
+            let ended = stop.end().with(0);
+            if ["agent.stop.awaited", "agent.stop.unheard", "agent.stop.unseen"]
+                .iter()
+                .any(|it| ended.stderr.contains(it))
+            {
+                return Err(Missed("the primary was too slow"));
+            }
+            ended.logged("agent.stop.unrecorded");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_stop_of_a_standby_does_not_wait_for_a_primary_that_has_failed_or_is_demoted() {
+    for is_demoted in [false, true] {
+        let cluster = two_standbys();
+        if is_demoted {
+            cluster.act("pg01", "demote").with(0);
+            cluster.act("pg01", "start").with(0);
+            assert_eq!(cluster.sql("pg01", "select pg_is_in_recovery()"), "t");
+            cluster.set_attribute("pg01", "Postgresql-status", "PRI");
+        } else {
+            cluster.signal("pg01", Signal::SIGQUIT);
+            cluster.is_gone("pg01");
         }
-        attributes(&cluster, "pg03", "HS:sync", "STREAMING|SYNC", "100");
-        Ok(())
-    });
-    until_in_time(|| {
-        let (cluster, stop) = stop_next_to_a_successor();
-        // As if the monitor of the primary hung before it has recorded that.
-        cluster.alter_system("pg01", "synchronous_standby_names = pg03");
-        let ended = stop.end().with(0);
-        if ended.stderr.contains("agent.stop.awaited") {
-            return Err(Missed("the primary was changed too late"));
-        }
-        ended.logged("agent.stop.unreplaced");
-        Ok(())
-    });
+        assert_eq!(cluster.value("pg01", "Postgresql-data-status"), "LATEST");
+        cluster.act("pg03", "stop").with(0).never_logged("agent.stop.unrecorded");
+    }
 }

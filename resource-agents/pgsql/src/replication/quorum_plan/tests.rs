@@ -4,11 +4,13 @@
 mod world;
 
 use proptest::prelude::*;
-use world::{Event, World, any_event, happen};
+use world::{Event, STANDBYS, World, any_event, happen};
 
 use crate::{
-    cib::Names, parameters::ReplicationMode, promotion::quorum_election::tests::quorum,
-    replication::quorum_plan::*,
+    cib::Names,
+    parameters::ReplicationMode,
+    promotion::quorum_election::tests::quorum,
+    replication::{departure::is_recorded, quorum_plan::*},
 };
 
 proptest! {
@@ -37,6 +39,43 @@ proptest! {
             prop_assert!(world.carry_out(&step), "{step:?}");
         }
         prop_assert_eq!(world.plan(), []);
+    }
+}
+
+/// Lets the standby with this `index` leave. It must see that as recorded after the last step of the plan, and not before.
+fn leave(mut world: World, index: usize) {
+    let is_seen = |world: &World| {
+        world.seen(|view| is_recorded(View { rows: &[], timeline: None, ..view }, STANDBYS[index]))
+    };
+    happen(&mut world, &Event::Leaves(index, true)).expect("nothing is lost");
+    for step in world.plan() {
+        assert!(!is_seen(&world), "before {step:?}: {world:?}");
+        assert!(world.carry_out(&step));
+    }
+    assert!(is_seen(&world), "{index}: {world:?}");
+}
+
+#[test]
+fn a_standby_that_leaves_sees_that_as_recorded_exactly_when_the_plan_has_ended() {
+    let modes = [ReplicationMode::Sync, ReplicationMode::Quorum, ReplicationMode::Async];
+    for (mode, strict) in modes.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
+        for (standbys, needed) in [(1, 1), (2, 1), (2, 2), (3, 1), (3, 2), (4, 3)] {
+            let settled = |events: &[Event]| {
+                let mut world = World { quorum_standbys: needed, strict, ..World::new(mode) };
+                world.standbys.values_mut().take(standbys).for_each(|it| it.streams = true);
+                assert!(world.plan().iter().all(|step| world.carry_out(step)));
+                for event in events {
+                    happen(&mut world, event).expect("nothing is lost");
+                }
+                world
+            };
+            let (monitor, last) = (Event::Monitor(99, Vec::new()), standbys - 1);
+            for index in 0..standbys {
+                leave(settled(&[]), index);
+                leave(settled(&[Event::Leaves(last, true)]), index);
+                leave(settled(&[Event::Connect(last, false), monitor.clone()]), index);
+            }
+        }
     }
 }
 

@@ -61,11 +61,16 @@ impl World {
     }
 
     pub(super) fn plan(&self) -> Vec<Step> {
+        self.seen(plan)
+    }
+
+    /// Calls `decide` with the view of the primary.
+    pub(super) fn seen<T>(&self, decide: impl FnOnce(View<'_>) -> T) -> T {
         let names = Names::of("Postgresql");
         let streaming = self.standbys.iter().filter(|(_, standby)| standby.streams);
         let rows = streaming.map(|(name, standby)| row(name, true, standby.flushed));
         let rows: Vec<_> = rows.map(|row| Row { connected: Duration::MAX, ..row }).collect();
-        plan(View {
+        decide(View {
             own: "pg01",
             cib: &self.cib,
             names: &names,
