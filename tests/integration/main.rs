@@ -41,6 +41,7 @@ mod reload;
 mod retire;
 mod rush;
 mod security;
+mod shutdowns;
 mod stalls;
 mod status;
 mod store;

@@ -179,12 +179,16 @@ where
 /// A server refuses a session with a setting that it does not know, so this must be known before.
 pub fn major_version(socket: &Path) -> u32 {
     let read = || {
-        let lock = files::read(Path::new(&format!("{}.lock", socket.display()))).ok()?;
-        // The second line is the data directory.
-        let version = files::read(&Path::new(lock.lines().nth(1)?).join("PG_VERSION")).ok()?;
+        let version = files::read(&data_directory(socket)?.join("PG_VERSION")).ok()?;
         installation::major_version(&version)
     };
     read().unwrap_or(0)
+}
+
+/// The data directory of the server behind `socket`, from the second line of the socket's lock file.
+pub(crate) fn data_directory(socket: &Path) -> Option<PathBuf> {
+    let lock = files::read(&socket.with_added_extension("lock")).ok()?;
+    lock.lines().nth(1).map(PathBuf::from)
 }
 
 /// The value of libpq's `options` that gives a session these settings. The server cancels a statement after `limit`.

@@ -1,7 +1,8 @@
 //! Disconnects the clients that a shutdown would wait for in vain.
 //!
-//! Before version 18, Postgres waits for a client that has connected during the shutdown, only to refuse its login. If that
-//! client sends nothing, as a port scanner may, Postgres waits until its `authentication_timeout`.
+//! A smart shutdown waits for every connection, even for one that never logs in. Before version 18, a fast shutdown waits
+//! for a client that has connected during the shutdown, only to refuse its login. If such a client sends nothing, as a port
+//! scanner or a proxy of pgcm may, Postgres waits until its `authentication_timeout`.
 
 use std::time::Duration;
 
@@ -16,7 +17,10 @@ use tokio::time::sleep;
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// Awaits the `shutdown` of the `postmaster`, and meanwhile ends each of its processes whose client has sent no login.
-/// `report` gets the ID of each such process. Call this only if [the titles show](proc::has_titled_child).
+/// `report` gets the ID of each such process.
+///
+/// Never call this for a server under an emulator, which [hides titles](proc::has_titled_child). Its walsenders and its
+/// archiver would look like the processes of silent clients.
 pub async fn disconnect_during<T>(
     postmaster: u32,
     shutdown: impl Future<Output = T>,

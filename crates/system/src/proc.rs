@@ -1,6 +1,6 @@
 //! The processes on this machine.
 
-use std::{collections::HashSet, fs};
+use std::{collections::HashSet, fs, os::unix::fs::MetadataExt, path::Path};
 
 use procfs::process::{LimitValue, Process, Stat, Status};
 
@@ -53,6 +53,13 @@ pub fn untitled_children(parent: u32) -> Vec<u32> {
 pub fn has_titled_child(parent: u32) -> bool {
     let line = command_line(parent);
     children(parent).into_iter().map(command_line).any(|it| !it.is_empty() && it != line)
+}
+
+/// Whether the working directory of a process is `directory`, by whatever path. False for a process of another user.
+pub fn works_in(pid: u32, directory: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    identity(Path::new(&format!("/proc/{pid}/cwd")))
+        .is_some_and(|it| Some(it) == identity(directory))
 }
 
 /// The children of a process that has one thread.
@@ -114,5 +121,13 @@ mod tests {
     #[test]
     fn a_process_has_no_other_groups_than_itself() {
         assert!(!has_other_groups(std::process::id()));
+    }
+
+    #[test]
+    fn a_process_works_in_one_directory_by_any_path() {
+        let own = std::process::id();
+        assert!(works_in(own, Path::new("src/..")));
+        assert!(!works_in(own, Path::new("src")));
+        assert!(!works_in(u32::MAX, Path::new("missing")));
     }
 }

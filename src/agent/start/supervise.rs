@@ -15,7 +15,7 @@ use pgcm_postgres::{
 };
 use pgcm_system::clock;
 use prometheus::{Gauge, IntCounterVec, IntGauge};
-use slog::Logger;
+use slog::{Logger, info};
 use tokio::sync::{Mutex, watch};
 
 use crate::{
@@ -79,6 +79,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     }
 
     daemon.spawn_until_stop("catalogs", postgres.for_checks().learn_catalogs());
+    make_way_for_shutdowns(&mut daemon, &postgres);
     deliver_events(config, &mut daemon, &manager, &metrics);
     let page = Arc::new(SupervisePage {
         node: node.clone(),
@@ -160,6 +161,15 @@ async fn take_part_in_upgrades(
     let fronts_both = Arc::clone(&upgrades.fronts_both);
     daemon.spawn_until_stop("upgrade", upgrades.run());
     fronts_both
+}
+
+fn make_way_for_shutdowns(daemon: &mut Daemon, postgres: &Postgres) {
+    let log = daemon.log.clone();
+    let report = move |silent: u32| {
+        info!(log, "the shutdown of Postgres does not wait for a client that has connected and not sent its login";
+            "event" => "postgres.shutdown.disconnect", "pid" => silent);
+    };
+    daemon.spawn_until_stop("shutdowns", postgres.for_checks().make_way_for_shutdowns(report));
 }
 
 /// The service that lets machines join. `None` unless this machine has the key of the CA.

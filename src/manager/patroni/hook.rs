@@ -20,9 +20,8 @@ use pgcm_postgres::{
     control_file::ControlFile,
     observer::LocalPostgres,
     pid_file::{PidFile, is_server},
-    silent_clients,
 };
-use pgcm_system::{poll, proc, span::millis, stop_notice::LONGEST};
+use pgcm_system::{poll, span::millis, stop_notice::LONGEST};
 use slog::{Logger, info, warn};
 use tokio::{
     task::spawn_blocking,
@@ -154,7 +153,7 @@ impl Hook {
             sleep(STOP_LIMIT).await;
         };
         let has_ended = tokio::select! {
-            has_ended = server.await_end(CHECKPOINT_LIMIT + STOP_LIMIT, &self.log) => has_ended,
+            has_ended = poll::until(CHECKPOINT_LIMIT + STOP_LIMIT, POLL_INTERVAL, || server.is_gone()) => has_ended,
             () = patience => false,
         };
         if !has_ended {
@@ -198,7 +197,6 @@ impl Hook {
         Some(Postmaster {
             pid: Pid::from_raw(i32::try_from(pid).ok()?),
             is_visible: is_server(pid),
-            shows_titles: proc::has_titled_child(pid),
             data,
         })
     }
@@ -208,8 +206,6 @@ struct Postmaster {
     pid: Pid,
     /// False if supervise runs in a container that does not share its processes with Postgres.
     is_visible: bool,
-    /// Without titles, its walsenders and its archiver would look like the processes of silent clients.
-    shows_titles: bool,
     data: PathBuf,
 }
 
@@ -223,19 +219,6 @@ impl Postmaster {
             true => kill(self.pid, Signal::SIGINT).is_ok(),
             false => caller.interrupt(self.pid.as_raw()),
         }
-    }
-
-    /// Waits for the end of the shutdown, and disconnects the clients that delay it. False if `limit` has passed.
-    async fn await_end(&self, limit: Duration, log: &Logger) -> bool {
-        let ends = poll::until(limit, POLL_INTERVAL, || self.is_gone());
-        if !(self.is_visible && self.shows_titles) {
-            return ends.await;
-        }
-        let report = |silent: u32| {
-            info!(log, "the shutdown does not wait for a client that has connected and not sent its login";
-                "event" => "patroni.stop.disconnect", "pid" => silent);
-        };
-        silent_clients::disconnect_during(self.pid.as_raw().cast_unsigned(), ends, report).await
     }
 
     fn is_gone(&self) -> bool {

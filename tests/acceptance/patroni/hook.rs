@@ -57,26 +57,31 @@ async fn the_hook_stops_nothing_if_a_person_runs_it_after_a_checkpoint() {
 }
 
 /// Keeps the shutdown checkpoint from being written for three seconds.
-const SLOW_HOOK: &str = r#"cat > /var/lib/postgresql/slow-hook <<'END'
+const SLOW_HOOK: &str = r#"
 pid=$(psql -XAtc "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
 kill -STOP $pid
 (sleep 3; kill -CONT $pid) &
-exec /usr/bin/pgcm before-stop
-END"#;
+exec /usr/bin/pgcm before-stop"#;
 
 #[tokio::test]
 async fn the_hook_waits_for_a_slow_shutdown_checkpoint() {
+    the_hook_sees_each_stop_end(SLOW_HOOK, "with a slow shutdown").await;
+}
+
+/// Runs failovers while Patroni's `before_stop` is the `script`.
+async fn the_hook_sees_each_stop_end(script: &str, what: &str) {
     let cluster = Cluster::whole().await;
     let since = clock::unix_ms();
     let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
-    cluster.shell_on_nodes(SLOW_HOOK).await;
-    run_before_stop(&cluster, "bash /var/lib/postgresql/slow-hook").await;
-    failovers(&cluster, "with a slow shutdown").await;
+    let file = "/var/lib/postgresql/own-hook";
+    cluster.shell_on_nodes(&format!("cat > {file} <<'END'\n{script}\nEND")).await;
+    run_before_stop(&cluster, &format!("bash {file}")).await;
+    failovers(&cluster, what).await;
     assert_eq!(stops(&cluster, since).await, rounds());
 }
 
 /// Connects during the shutdown, and sends nothing for as long as Postgres keeps the connection.
-const HOOK_WITH_A_SILENT_CLIENT: &str = r#"cat > /var/lib/postgresql/silent-hook <<'END'
+const HOOK_WITH_A_SILENT_CLIENT: &str = r#"
 pid=$(psql -XAtc "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
 kill -STOP $pid
 (
@@ -87,18 +92,11 @@ kill -STOP $pid
   kill -CONT $pid
   cat <&3
 ) > /dev/null 2>&1 &
-exec /usr/bin/pgcm before-stop
-END"#;
+exec /usr/bin/pgcm before-stop"#;
 
 #[tokio::test]
 async fn the_shutdown_does_not_wait_for_a_client_that_connects_meanwhile_and_sends_nothing() {
-    let cluster = Cluster::whole().await;
-    let since = clock::unix_ms();
-    let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
-    cluster.shell_on_nodes(HOOK_WITH_A_SILENT_CLIENT).await;
-    run_before_stop(&cluster, "bash /var/lib/postgresql/silent-hook").await;
-    failovers(&cluster, "with a silent client").await;
-    assert_eq!(stops(&cluster, since).await, rounds());
+    the_hook_sees_each_stop_end(HOOK_WITH_A_SILENT_CLIENT, "with a silent client").await;
 }
 
 /// Runs pgcm's command as Patroni does, and notes how many milliseconds that takes.

@@ -285,3 +285,13 @@ async fn next_id_after_a_switch(schema: &str, change: &str) -> String {
     .await;
     world.new().sql("app", "SELECT nextval('staged_id_seq')").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_session_of_the_upgrade_does_not_keep_a_smart_shutdown_from_ending() {
+    let mut world = World::old().await;
+    world.prepare().await;
+    let new = world.new.as_mut().unwrap();
+    new.shut_down();
+    new.start().await;
+    world.done(&["verify"]).await;
+}

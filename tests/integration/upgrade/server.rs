@@ -100,6 +100,13 @@ impl Server {
         self.process = None;
     }
 
+    /// Asks for a smart shutdown, and waits for its end.
+    pub(super) fn shut_down(&mut self) {
+        let process = self.process.take().unwrap();
+        process.signal(Signal::SIGTERM);
+        process.ends();
+    }
+
     /// Sends `signal` to all its processes.
     pub(super) fn signal(&self, signal: Signal) {
         let process = self.process.as_ref().unwrap();

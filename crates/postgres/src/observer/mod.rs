@@ -24,6 +24,7 @@ pub mod replication_login;
 mod row;
 mod secrets;
 pub mod sessions;
+mod shutdown;
 pub mod slots;
 pub mod start_test;
 pub mod supplies;
@@ -332,7 +333,7 @@ impl Postgres {
             application: "pgcm supervise",
             limit,
         };
-        session::open(login).await
+        session::open(login).await.inspect(|_| self.pool.note_login())
     }
 }
 

@@ -31,6 +31,7 @@ struct State {
     queries: usize,
     /// Until then a second connection stays open. The first query after that closes it.
     spare_until: Option<Instant>,
+    has_seen_shutdown: bool,
 }
 
 /// The right to run one query.
@@ -56,6 +57,27 @@ impl Pool {
 
     pub(super) fn keep_spare(&self, until: Instant) {
         self.state().spare_until = Some(until);
+    }
+
+    /// Whether a connection is open that no query uses.
+    pub(super) fn has_idle(&self) -> bool {
+        self.state().idle.iter().any(|client| !client.is_closed())
+    }
+
+    /// Closes the connections that no query uses, because a shutdown may be waiting for them.
+    pub(super) fn close_for_shutdown(&self) {
+        let mut state = self.state();
+        state.idle.clear();
+        state.has_seen_shutdown = true;
+    }
+
+    pub(super) fn has_seen_shutdown(&self) -> bool {
+        self.state().has_seen_shutdown
+    }
+
+    /// Notes that the server has accepted a session, so that the last shutdown is over.
+    pub(super) fn note_login(&self) {
+        self.state().has_seen_shutdown = false;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -58,7 +58,7 @@ pub(crate) async fn end(agent: &Agent, pid: u32, patience: Duration) -> Result<(
 }
 
 /// Waits until the postmaster `pid` has shut down, and disconnects the clients that keep it from that. Returns false if
-/// `limit` has passed.
+/// `limit` has passed. The agent has seen that the program of `pid` is Postgres itself, and no emulator.
 async fn await_end(agent: &Agent, pid: u32, limit: Duration) -> bool {
     let report = |silent: u32| {
         info!(agent.log, "the shutdown does not wait for a client that has connected and not sent its login";

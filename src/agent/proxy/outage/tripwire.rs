@@ -57,7 +57,7 @@ impl Tripwire {
     }
 
     /// A new connection, if this one stays open next to it for the `overlap`. Unlike a login, that leaves no error in the
-    /// log of Postgres. It misses a smart shutdown, which closes no connection.
+    /// log of Postgres. A smart shutdown closes no connection, but supervise then ends this one.
     async fn replace(mut self, overlap: Duration) -> Option<Self> {
         let next = Self::open(self.server).await?;
         timeout(overlap, self.ends()).await.is_err().then_some(next)

@@ -163,7 +163,8 @@ impl<'a> Keeper<'a> {
 
     /// Reads the state of the upgrade, and does this node's part of it once.
     async fn round(&mut self) -> Result<Next, KeepError> {
-        let sql = match self.session.take() {
+        let sql = match self.session.take().filter(|_| !self.upgrades.postgres.has_seen_shutdown())
+        {
             Some(sql) => sql,
             None => {
                 let sql = self.upgrades.postgres.for_upgrade(None).await?;
