@@ -106,7 +106,10 @@ impl Remote {
             // Details follow, and so may the error of a second try without TLS.
             let line_with = |words| output.stderr.lines().rfind(|it| it.contains(words));
             let reason = line_with("password authentication failed").or_else(|| line_with("FATAL"));
-            let reason = reason.unwrap_or(output.last_words()).to_owned();
+            // libpq indents a guess under the cause, such as "Is the server running on that host?".
+            let cause =
+                output.stderr.lines().rfind(|it| it.starts_with(|c: char| !c.is_whitespace()));
+            let reason = reason.or(cause).unwrap_or(output.last_words()).to_owned();
             let kind = if options == REPLICATION { "replication" } else { "normal" };
             return Err(SqlError::Unreachable { address: self.address.clone(), kind, reason });
         }

@@ -327,6 +327,13 @@ fn the_stop_of_a_standby_does_not_wait_for_a_primary_that_has_failed_or_is_demot
             cluster.is_gone("pg01");
         }
         assert_eq!(cluster.value("pg01", "Postgresql-data-status"), "LATEST");
-        cluster.act("pg03", "stop").with(0).never_logged("agent.stop.unrecorded");
+        let stopped = cluster.act("pg03", "stop").with(0);
+        stopped.never_logged("agent.stop.unrecorded");
+        assert_eq!(
+            stopped.stderr.contains("Connection refused"),
+            !is_demoted,
+            "{}",
+            stopped.stderr
+        );
     }
 }
