@@ -1,6 +1,6 @@
 //! Neither `pgcm supervise` nor a client that never logs in keeps Postgres from ending, whoever stops it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -42,7 +42,7 @@ async fn ends(postgres: &Postgres) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_smart_shutdown_waits_only_for_the_sessions_of_others() {
+async fn in_a_smart_shutdown_supervise_and_silent_clients_leave_after_the_last_other_session() {
     let (etcd, postgres, tools) = (start_etcd().await, start_patient().await, tools());
     let supervise = supervise(&etcd, &postgres, &tools).await;
     let client = connect(postgres.port, "postgres").await.expect("connected");
@@ -50,9 +50,22 @@ async fn a_smart_shutdown_waits_only_for_the_sessions_of_others() {
     eventually("supervise has a session", async || value(&client, sessions).await == "true").await;
     let _silent = silent_client(&postgres).await;
     postgres.signal(Signal::SIGTERM);
-    disconnects(&supervise).await;
-    assert_eq!(value(&client, "SELECT 1").await, "1");
+    let asks = "SELECT max(query_start)::text FROM pg_stat_activity
+                 WHERE application_name = 'pgcm supervise' AND query LIKE '%AS exist'";
+    let asks = format!("SELECT coalesce(({asks}), '')");
+    let mut times = BTreeSet::new();
+    // One of them may be the empty text.
+    while times.len() < 4 {
+        let is_new = async || Some(value(&client, &asks).await).filter(|it| !times.contains(it));
+        let time = eventually("supervise asks again who else is there", is_new).await;
+        times.insert(time);
+    }
+    assert!(
+        !supervise.log().contains("postgres.shutdown.disconnect"),
+        "a proxy would hold clients that work"
+    );
     drop(client);
+    disconnects(&supervise).await;
     ends(&postgres).await;
 }
 

@@ -1,10 +1,11 @@
 //! Keeps pgcm from delaying a shutdown, whoever has asked for it.
 //!
 //! A smart shutdown waits for the sessions of supervise, and for the connections with which proxies watch the primary.
+//! These end only when no other session is left. Until then clients work, and the end of either would make a proxy hold them.
 
 use std::time::Duration;
 
-use pgcm_system::proc;
+use pgcm_system::{poll, proc};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -20,9 +21,16 @@ use crate::{
 const READ_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the server is asked for that file, if it cannot be read here.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to wait for a session that no query uses.
+const BUSY: Duration = Duration::from_millis(100);
 
 /// The file names directories, and their encoding may not be that of the database.
 const PID_FILE: &str = "SELECT encode(pg_read_binary_file('postmaster.pid'), 'escape') AS text";
+
+const OTHER_SESSIONS: &str = "
+    SELECT EXISTS (SELECT FROM pg_stat_activity
+                    WHERE backend_type = 'client backend'
+                      AND application_name <> current_setting('application_name')) AS exist";
 
 /// The postmaster, as this machine shows it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,15 +41,15 @@ struct Postmaster {
 }
 
 impl Postgres {
-    /// During each shutdown, closes our own sessions and disconnects the [silent clients](silent_clients). `report` gets
-    /// the process ID of each such client.
+    /// Closes our own sessions and disconnects the [silent clients](silent_clients), whenever a shutdown waits for nobody
+    /// else. `report` gets the process ID of each such client.
     pub async fn make_way_for_shutdowns(self, report: impl Fn(u32)) -> ! {
         // Near the end of a shutdown, no process with a title is left to prove that titles show.
         let (mut shows_titles, mut asked) = (false, Instant::now());
         loop {
             if let Some(postmaster @ Postmaster { file, is_visible }) = self.postmaster().await {
                 shows_titles = is_visible && (shows_titles || proc::has_titled_child(file.pid));
-                if is_stopping(file) {
+                if is_stopping(file) && !self.has_other_sessions().await {
                     let shutdown = self.close_sessions_during(postmaster);
                     match shows_titles {
                         true => {
@@ -52,7 +60,9 @@ impl Postgres {
                 }
             } else if asked.elapsed() >= ASK_INTERVAL && self.pool.has_idle() {
                 asked = Instant::now();
-                if self.ask_for_pid_file().await.is_some_and(is_stopping) {
+                if self.ask_for_pid_file().await.is_some_and(is_stopping)
+                    && !self.has_other_sessions().await
+                {
                     self.pool.close_for_shutdown();
                 }
             }
@@ -63,6 +73,13 @@ impl Postgres {
     /// Whether a shutdown was seen since the last session was opened. Whoever keeps a session of their own must then close it.
     pub fn has_seen_shutdown(&self) -> bool {
         self.pool.has_seen_shutdown()
+    }
+
+    /// Whether the shutdown waits for the sessions of others. False if we have no session to ask with, as in a fast shutdown.
+    async fn has_other_sessions(&self) -> bool {
+        // Another query may be using the session.
+        poll::until(BUSY, Duration::from_millis(5), || self.pool.has_idle()).await
+            && self.one("list its sessions", OTHER_SESSIONS).await.unwrap_or(false)
     }
 
     /// Closes each session once its query has ended, for as long as the `postmaster` stays as it is.
