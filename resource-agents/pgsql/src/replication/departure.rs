@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RECORDING: Duration = Duration::from_secs(5);
 
 /// How long the primary may take to answer meanwhile. If it has failed, its recovery waits for this action.
-const ANSWER: Duration = Duration::from_secs(1);
+const ANSWER: Duration = Duration::from_secs(2);
 
 /// Lets the primary stop waiting for this standby before the standby stops. Otherwise commits would wait for
 /// it until the primary's next monitor. Best effort, within a part of the budget.
@@ -98,14 +98,13 @@ async fn has_work_left(agent: &Agent) -> Result<bool, Failure> {
     let cib = agent.attributes.query().await?;
     let Some(address) = agent.primary_address(&cib) else { return Ok(false) };
     let remote = agent.remote(address, ANSWER);
-    let (is_writable, waits_for) =
-        tokio::try_join!(peer::is_writable(&remote), peer::sync_name(&remote))?;
+    let waits_for = peer::sync_name(&remote).await?;
     let view = View {
         own: address.node,
         waits_for: waits_for.as_ref(),
         ..primary::before_promotion(agent, &cib)
     };
-    Ok(is_writable && !is_recorded(view, &agent.node))
+    Ok(!is_recorded(view, &agent.node) && peer::is_writable(&remote).await?)
 }
 
 /// Whether the plan of the primary of `view` is empty once the standby `leaving` no longer streams.

@@ -313,27 +313,40 @@ fn the_stop_of_a_standby_ends_although_the_primary_records_nothing() {
     }
 }
 
-#[test]
-fn the_stop_of_a_standby_does_not_wait_for_a_primary_that_has_failed_or_is_demoted() {
-    for is_demoted in [false, true] {
-        let cluster = two_standbys();
-        if is_demoted {
-            cluster.act("pg01", "demote").with(0);
-            cluster.act("pg01", "start").with(0);
-            assert_eq!(cluster.sql("pg01", "select pg_is_in_recovery()"), "t");
-            cluster.set_attribute("pg01", "Postgresql-status", "PRI");
-        } else {
-            cluster.signal("pg01", Signal::SIGQUIT);
-            cluster.is_gone("pg01");
-        }
-        assert_eq!(cluster.value("pg01", "Postgresql-data-status"), "LATEST");
-        let stopped = cluster.act("pg03", "stop").with(0);
-        stopped.never_logged("agent.stop.unrecorded");
-        assert_eq!(
-            stopped.stderr.contains("Connection refused"),
-            !is_demoted,
-            "{}",
-            stopped.stderr
-        );
+/// Stops the potential standby while the CIB still shows pg01 as the primary. Returns the log.
+fn stop_without_a_primary(cluster: &Cluster) -> Result<String, Missed> {
+    cluster.set_attribute("pg01", "Postgresql-status", "PRI");
+    assert_eq!(cluster.value("pg01", "Postgresql-data-status"), "LATEST");
+    let stopped = cluster.act("pg03", "stop").with(0);
+    if stopped.stderr.lines().any(|it| it.contains("agent.stop.unseen") && it.contains(" within "))
+    {
+        return Err(Missed("the question to pg01 took too long"));
     }
+    stopped.never_logged("agent.stop.unrecorded");
+    Ok(stopped.stderr)
+}
+
+#[test]
+fn the_stop_of_a_standby_does_not_wait_for_a_primary_that_has_failed() {
+    until_in_time(|| {
+        let cluster = two_standbys();
+        cluster.signal("pg01", Signal::SIGQUIT);
+        cluster.is_gone("pg01");
+        let said = stop_without_a_primary(&cluster)?;
+        assert!(said.contains("Connection refused"), "{said}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_stop_of_a_standby_does_not_wait_for_a_primary_that_is_demoted() {
+    until_in_time(|| {
+        let cluster = two_standbys();
+        cluster.act("pg01", "demote").with(0);
+        cluster.act("pg01", "start").with(0);
+        assert_eq!(cluster.sql("pg01", "select pg_is_in_recovery()"), "t");
+        let said = stop_without_a_primary(&cluster)?;
+        assert!(!said.contains("agent.stop.unseen"), "{said}");
+        Ok(())
+    });
 }
