@@ -277,7 +277,7 @@ impl Postgres {
     ) -> Result<Vec<Row>, PostgresError> {
         let limit = self.options.query_timeout;
         let late = || PostgresError::TimedOut { what, limit };
-        let turn = timeout(limit, self.pool.turn(self.priority)).await.map_err(|_| late())?;
+        let mut turn = timeout(limit, self.pool.turn(self.priority)).await.map_err(|_| late())?;
         let work = async {
             let client = match turn.idle() {
                 Some(client) => client,

@@ -27,6 +27,8 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct State {
     idle: Vec<Client>,
+    /// Connections that queries have taken from `idle`.
+    lent: usize,
     /// Queries that run or wait for a turn.
     queries: usize,
     /// Until then a second connection stays open. The first query after that closes it.
@@ -34,10 +36,17 @@ struct State {
     has_seen_shutdown: bool,
 }
 
+impl State {
+    fn has_idle(&self) -> bool {
+        self.idle.iter().any(|client| !client.is_closed())
+    }
+}
+
 /// The right to run one query.
 pub(super) struct Turn<'a> {
     pool: &'a Pool,
     permit: Option<SemaphorePermit<'a>>,
+    has_borrowed: bool,
 }
 
 impl Pool {
@@ -48,7 +57,7 @@ impl Pool {
     /// The caller sets the time limit.
     pub(super) async fn turn(&self, priority: Priority) -> Turn<'_> {
         self.state().queries += 1;
-        let mut turn = Turn { pool: self, permit: None };
+        let mut turn = Turn { pool: self, permit: None, has_borrowed: false };
         if priority == Priority::Ordinary {
             turn.permit = self.turns.acquire().await.ok();
         }
@@ -61,7 +70,13 @@ impl Pool {
 
     /// Whether a connection is open that no query uses.
     pub(super) fn has_idle(&self) -> bool {
-        self.state().idle.iter().any(|client| !client.is_closed())
+        self.state().has_idle()
+    }
+
+    /// Whether a connection is open, even if a query uses it.
+    pub(super) fn has_session(&self) -> bool {
+        let state = self.state();
+        state.lent > 0 || state.has_idle()
     }
 
     /// Closes the connections that no query uses, because a shutdown may be waiting for them.
@@ -87,10 +102,13 @@ impl Pool {
 
 impl Turn<'_> {
     /// An open connection that no query uses.
-    pub(super) fn idle(&self) -> Option<Client> {
+    pub(super) fn idle(&mut self) -> Option<Client> {
         let mut state = self.pool.state();
         state.idle.retain(|client| !client.is_closed());
-        state.idle.pop()
+        let client = state.idle.pop()?;
+        state.lent += 1;
+        self.has_borrowed = true;
+        Some(client)
     }
 
     /// Leaves `client` to the next query.
@@ -103,6 +121,7 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.pool.state();
         state.queries -= 1;
+        state.lent -= usize::from(self.has_borrowed);
         let spare = usize::from(state.spare_until.is_some_and(|it| Instant::now() < it));
         let kept = state.queries.clamp(1 + spare, TURNS);
         state.idle.truncate(kept);

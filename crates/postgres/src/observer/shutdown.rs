@@ -1,11 +1,11 @@
 //! Keeps pgcm from delaying a shutdown, whoever has asked for it.
 //!
 //! A smart shutdown waits for the sessions of supervise, and for the connections with which proxies watch the primary.
-//! These end only when no other session is left. Until then clients work, and the end of either would make a proxy hold them.
+//! These stay while supervise sees another session. Clients still work then, and the end of either would make a proxy hold them.
 
 use std::time::Duration;
 
-use pgcm_system::{poll, proc};
+use pgcm_system::proc;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -21,8 +21,6 @@ use crate::{
 const READ_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the server is asked for that file, if it cannot be read here.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for a session that no query uses.
-const BUSY: Duration = Duration::from_millis(100);
 
 /// The file names directories, and their encoding may not be that of the database.
 const PID_FILE: &str = "SELECT encode(pg_read_binary_file('postmaster.pid'), 'escape') AS text";
@@ -75,11 +73,16 @@ impl Postgres {
         self.pool.has_seen_shutdown()
     }
 
-    /// Whether the shutdown waits for the sessions of others. False if we have no session to ask with, as in a fast shutdown.
+    /// Whether the shutdown may be waiting for the sessions of others. False once we have no session to ask with, as in a
+    /// fast shutdown.
     async fn has_other_sessions(&self) -> bool {
-        // Another query may be using the session.
-        poll::until(BUSY, Duration::from_millis(5), || self.pool.has_idle()).await
-            && self.one("list its sessions", OTHER_SESSIONS).await.unwrap_or(false)
+        if self.pool.has_idle()
+            && let Ok(exist) = self.one("list its sessions", OTHER_SESSIONS).await
+        {
+            return exist;
+        }
+        // If another query uses the session, the next look asks.
+        self.pool.has_session()
     }
 
     /// Closes each session once its query has ended, for as long as the `postmaster` stays as it is.

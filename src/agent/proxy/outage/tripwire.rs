@@ -57,7 +57,7 @@ impl Tripwire {
     }
 
     /// A new connection, if this one stays open next to it for the `overlap`. Unlike a login, that leaves no error in the
-    /// log of Postgres. A smart shutdown closes no connection. supervise ends this one when the last session has ended.
+    /// log of Postgres. A smart shutdown closes no connection. supervise ends this one once it sees no other session.
     async fn replace(mut self, overlap: Duration) -> Option<Self> {
         let next = Self::open(self.server).await?;
         timeout(overlap, self.ends()).await.is_err().then_some(next)
