@@ -90,6 +90,43 @@ async fn a_short_query_is_not_ended_however_long_the_replay_takes() {
 }
 
 #[tokio::test]
+async fn short_queries_are_not_ended_although_the_replay_waits_for_one_after_the_other() {
+    let primary = start_postgres().await;
+    let sql = connect(primary.port, "postgres").await.expect("connected");
+    let tables: Vec<_> = (0..15).map(|number| format!("shelf_{number}")).collect();
+    for table in &tables {
+        sql.batch_execute(&format!("CREATE TABLE {table} ()")).await.expect("made");
+    }
+    let standby = start_standby(&primary, "pg02").await;
+    let mut readers = Vec::new();
+    for _ in &tables {
+        readers.push(connect(standby.port, "postgres").await.expect("connected"));
+    }
+    let read = |table: &str| format!("BEGIN; SELECT FROM {table}");
+    readers[0].batch_execute(&read(&tables[0])).await.expect("begun");
+    for table in &tables {
+        sql.batch_execute(&format!("ALTER TABLE {table} ADD COLUMN note text"))
+            .await
+            .expect("altered");
+    }
+    let observer = observer(&standby, "127.0.0.1");
+    let waits = async || !observer.replay_blockers().await.expect("an answer").is_empty();
+    eventually("the replay waits", waits).await;
+    let queries = async {
+        for (place, reader) in readers.iter().enumerate() {
+            // On a busy machine a query is not short, and may have been ended.
+            if let Some(table) = tables.get(place + 1) {
+                let _ = readers[place + 1].batch_execute(&read(table)).await;
+            }
+            let _ = reader.batch_execute("SELECT pg_sleep(0.1); COMMIT").await;
+        }
+    };
+    let (caught_up, ()) = tokio::join!(observer.catch_up(hang_limit(), |_| {}), queries);
+    let ended = caught_up.expect("an answer").ended;
+    assert!(ended.iter().all(|it| it.age_ms >= 500), "{ended:?}");
+}
+
+#[tokio::test]
 async fn a_standby_that_cannot_replay_in_time_is_said_to_be_behind() {
     let primary = start_postgres().await;
     let sql = connect(primary.port, "postgres").await.expect("connected");

@@ -136,7 +136,8 @@ impl Postgres {
         loop {
             let may_end = waits_since.is_some_and(|since: Instant| since.elapsed() >= PATIENCE);
             let blockers = if may_end {
-                local.unblock_replay(&user).await
+                // The replay may have waited for many short queries, one after the other.
+                local.unblock_replay(&user, PATIENCE).await
             } else {
                 local.replay_blockers(&user).await
             };

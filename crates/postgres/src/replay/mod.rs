@@ -70,14 +70,17 @@ impl Connection {
         Ok(self.conflict(user).await?.map(Conflict::blockers))
     }
 
-    /// Ends the sessions that [`Self::replay_blockers`] returns. The replay may wait again at the next record.
+    /// Ends those [`Self::replay_blockers`] whose transaction has lasted for `least_age`, and returns them. The replay may
+    /// wait again at the next record.
     pub async fn unblock_replay(
         &self,
         user: &Identity,
+        least_age: Duration,
     ) -> Result<Option<Vec<Terminated>>, SqlError> {
         let Some(conflict) = self.conflict(user).await? else { return Ok(None) };
         let startup = conflict.startup;
-        let blockers = conflict.blockers();
+        let mut blockers = conflict.blockers();
+        blockers.retain(|it| Duration::from_millis(it.age_ms) >= least_age);
         if !blockers.is_empty() {
             let pids: Vec<_> = blockers.iter().map(|blocker| blocker.pid.to_string()).collect();
             let pids = pids.join(",");

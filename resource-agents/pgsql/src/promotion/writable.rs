@@ -63,7 +63,7 @@ async fn until_writable(
 /// Ends the sessions that the replay of WAL waits for now, logs whose they were, and adds them to `all`. Returns whether
 /// the replay waited: it may wait again soon.
 pub(crate) async fn unblock(agent: &Agent, local: &Local, all: &mut Vec<Terminated>) -> bool {
-    match local.session.unblock_replay(&agent.postmaster.user).await {
+    match local.session.unblock_replay(&agent.postmaster.user, Duration::ZERO).await {
         Ok(None) => false,
         Ok(Some(ended)) => {
             for one in &ended {
