@@ -281,7 +281,7 @@ impl Postgres {
         let work = async {
             let client = match turn.idle() {
                 Some(client) => client,
-                None => self.connect(limit).await?,
+                None => self.connect(limit).await.inspect(|_| turn.note_new())?,
             };
             let rows = client.query_typed(sql, parameters).await;
             let rows = rows.map_err(|source| refused(what, source))?;

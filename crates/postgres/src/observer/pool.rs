@@ -27,7 +27,7 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct State {
     idle: Vec<Client>,
-    /// Connections that queries have taken from `idle`.
+    /// Connections that queries use now.
     lent: usize,
     /// Queries that run or wait for a turn.
     queries: usize,
@@ -109,6 +109,12 @@ impl Turn<'_> {
         state.lent += 1;
         self.has_borrowed = true;
         Some(client)
+    }
+
+    /// Notes that the query has opened a connection, because none was [idle](Self::idle).
+    pub(super) fn note_new(&mut self) {
+        self.pool.state().lent += 1;
+        self.has_borrowed = true;
     }
 
     /// Leaves `client` to the next query.
