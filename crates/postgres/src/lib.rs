@@ -21,7 +21,7 @@ pub mod pgcm_conf;
 pub mod pid_file;
 pub mod recovery;
 pub mod remote;
-mod replay;
+pub mod replay;
 pub mod server_log;
 pub mod session;
 pub mod silent_clients;

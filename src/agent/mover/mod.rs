@@ -89,8 +89,8 @@ pub enum MoveError {
     #[error("cannot query Postgres on this node")]
     Postgres(#[from] PostgresError),
     #[error(
-        "{node} still has {} MB of WAL to replay after {limit:?}; wait until the primary writes less, or until replay is \
-         not paused or delayed there", missing_bytes.div_ceil(1 << 20)
+        "{node} still has {} MB of WAL to replay after {limit:?}; wait until the primary writes less, or until no pause, \
+         delay or series of short queries holds up the replay there", missing_bytes.div_ceil(1 << 20)
     )]
     Behind { node: String, missing_bytes: u64, limit: Duration },
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The final preparation gets at least this long, even if the first one has used up `prepare-timeout`.
-const LEAST_FINAL: Duration = Duration::from_secs(1);
+const LEAST_FINAL: Duration = Duration::from_secs(2);
 
 /// Makes the shutdown of the primary, the promotion of the target and its first queries short. Sessions that the replay
 /// on the target waits for are terminated, because clients would wait for them too.

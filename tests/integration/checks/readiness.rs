@@ -1,6 +1,8 @@
 //! What is found on a standby that could not be promoted at once, or that nobody would reach as the primary.
 
-use std::{net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant};
+use std::{
+    collections::HashMap, net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant,
+};
 
 use pgcm::agent::checks::Checks;
 use pgcm_testing::goal;
@@ -21,6 +23,16 @@ fn observer(server: &Server, address: &str) -> Postgres {
 
 #[tokio::test]
 async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_held() {
+    is_named_and_ended("BEGIN", "idle in transaction").await;
+}
+
+#[tokio::test]
+async fn a_session_whose_activity_is_not_tracked_is_named_and_ended_too() {
+    is_named_and_ended("SET track_activities = off; BEGIN", "disabled").await;
+}
+
+/// The replay waits for a session that has run `begin`, and that has this `state`.
+async fn is_named_and_ended(begin: &str, state: &str) {
     let primary = start_postgres().await;
     let sql = connect(primary.port, "postgres").await.expect("connected");
     sql.batch_execute("CREATE TABLE shelf AS SELECT 1 AS item").await.expect("made");
@@ -28,11 +40,12 @@ async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_h
     let checks = checks("pg02", &standby, scene(HEALTHY, &[]));
     let report = connect(standby.port, "postgres").await.expect("connected");
     let pid = value(&report, "SELECT pg_backend_pid()").await;
-    report.batch_execute("BEGIN; SELECT count(*) FROM shelf").await.expect("begun");
+    report.batch_execute(begin).await.expect("begun");
+    report.batch_execute("SELECT count(*) FROM shelf").await.expect("read");
     finds_no(&checks, "blocked-replay").await;
 
     sql.batch_execute("ALTER TABLE shelf ADD COLUMN note text").await.expect("altered");
-    let words = format!("it waits for PID {pid} (postgres on postgres, \"\", idle in transaction");
+    let words = format!("it waits for PID {pid} (postgres on postgres, \"\", {state}");
     finds(&checks, "blocked-replay", Warn, &words).await;
     let found = checks.findings(&terms("pg02")).await;
     assert!(!found.iter().any(|one| one.to_string().contains("shelf")), "texts stay: {found:?}");
@@ -44,6 +57,30 @@ async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_h
     let there = connect(standby.port, "postgres").await.expect("connected");
     there.batch_execute("SELECT note FROM shelf").await.expect("replayed");
     assert!(report.batch_execute("SELECT 1").await.is_err(), "the session has ended");
+}
+
+#[tokio::test]
+async fn a_transaction_is_ended_that_once_had_a_snapshot_which_the_replay_waits_for() {
+    let primary = start_postgres().await;
+    let sql = connect(primary.port, "postgres").await.expect("connected");
+    sql.batch_execute("CREATE ROLE gone").await.expect("made");
+    let standby = start_standby(&primary, "pg02").await;
+    let report = connect(standby.port, "postgres").await.expect("connected");
+    let pid = value(&report, "SELECT pg_backend_pid()").await;
+    report.batch_execute("BEGIN; DECLARE page CURSOR FOR SELECT 1").await.expect("begun");
+    // All databases share this catalog.
+    sql.batch_execute("DROP ROLE gone").await.expect("dropped");
+    let observer = observer(&standby, "127.0.0.1");
+    eventually("the replay waits", async || {
+        sql.batch_execute("VACUUM pg_authid").await.expect("cleaned");
+        !observer.replay_blockers().await.expect("an answer").is_empty()
+    })
+    .await;
+    report.batch_execute("CLOSE page").await.expect("the snapshot is dropped");
+
+    let caught_up = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
+    let ended: Vec<_> = caught_up.ended.iter().map(|one| one.pid.to_string()).collect();
+    assert_eq!((ended, caught_up.missing_bytes), (vec![pid], 0));
 }
 
 #[tokio::test]
@@ -98,12 +135,21 @@ async fn short_queries_are_not_ended_although_the_replay_waits_for_one_after_the
         sql.batch_execute(&format!("CREATE TABLE {table} ()")).await.expect("made");
     }
     let standby = start_standby(&primary, "pg02").await;
-    let mut readers = Vec::new();
-    for _ in &tables {
-        readers.push(connect(standby.port, "postgres").await.expect("connected"));
+    let (mut readers, mut begun) = (Vec::new(), HashMap::new());
+    // Postgres does not show when a transaction began if `track_activities` is off.
+    for tracks in ["on", "off"].iter().cycle().take(tables.len()) {
+        let reader = connect(standby.port, "postgres").await.expect("connected");
+        reader.batch_execute(&format!("SET track_activities = {tracks}")).await.expect("set");
+        let pid = value(&reader, "SELECT pg_backend_pid()").await;
+        begun.insert(pid.clone(), OnceLock::new());
+        readers.push((pid, reader));
     }
-    let read = |table: &str| format!("BEGIN; SELECT FROM {table}");
-    readers[0].batch_execute(&read(&tables[0])).await.expect("begun");
+    let read = async |place: usize| {
+        let (pid, reader) = &readers[place];
+        begun[pid].get_or_init(Instant::now);
+        reader.batch_execute(&format!("BEGIN; SELECT FROM {}", tables[place])).await
+    };
+    read(0).await.expect("begun");
     for table in &tables {
         sql.batch_execute(&format!("ALTER TABLE {table} ADD COLUMN note text"))
             .await
@@ -113,17 +159,20 @@ async fn short_queries_are_not_ended_although_the_replay_waits_for_one_after_the
     let waits = async || !observer.replay_blockers().await.expect("an answer").is_empty();
     eventually("the replay waits", waits).await;
     let queries = async {
-        for (place, reader) in readers.iter().enumerate() {
+        for (place, (_, reader)) in readers.iter().enumerate() {
             // On a busy machine a query is not short, and may have been ended.
-            if let Some(table) = tables.get(place + 1) {
-                let _ = readers[place + 1].batch_execute(&read(table)).await;
+            if place + 1 < readers.len() {
+                let _ = read(place + 1).await;
             }
             let _ = reader.batch_execute("SELECT pg_sleep(0.1); COMMIT").await;
         }
     };
-    let (caught_up, ()) = tokio::join!(observer.catch_up(hang_limit(), |_| {}), queries);
-    let ended = caught_up.expect("an answer").ended;
-    assert!(ended.iter().all(|it| it.age_ms >= 500), "{ended:?}");
+    let catching_up = observer.catch_up(hang_limit(), |ended| {
+        let age = begun[&ended.pid.to_string()].get().map(Instant::elapsed);
+        assert!(age >= Some(Duration::from_millis(500)), "{ended} was ended after {age:?}");
+    });
+    let (caught_up, ()) = tokio::join!(catching_up, queries);
+    assert_eq!(caught_up.expect("an answer").missing_bytes, 0);
 }
 
 #[tokio::test]

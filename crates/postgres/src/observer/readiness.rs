@@ -10,13 +10,12 @@ use tokio_postgres::error::SqlState;
 use crate::{
     local::{Connection, SqlError},
     observer::{Postgres, PostgresError, refused},
+    replay::{Patience, Unblocker},
     terminated::Terminated,
 };
 
 /// Replaying this much takes a few milliseconds.
 const ALMOST_NOTHING_BYTES: i64 = 4 << 20;
-/// A query that is in the way may end by itself within this time.
-const PATIENCE: Duration = Duration::from_millis(500);
 /// Interval between two looks at the replay.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A faster or slower answer is not measured again.
@@ -132,19 +131,11 @@ impl Postgres {
         const WHAT: &str = "end the sessions that its replay waits for";
         let poller = Poller::new(limit, POLL_INTERVAL);
         let (local, user) = self.as_owner().await?;
-        let (mut ended, mut waits_since) = (Vec::new(), None);
+        let (mut ended, mut unblocker) = (Vec::new(), Unblocker::new(Patience::Each));
         loop {
-            let may_end = waits_since.is_some_and(|since: Instant| since.elapsed() >= PATIENCE);
-            let blockers = if may_end {
-                // The replay may have waited for many short queries, one after the other.
-                local.unblock_replay(&user, PATIENCE).await
-            } else {
-                local.replay_blockers(&user).await
-            };
-            let blockers = blockers.map_err(|error| failed(WHAT, error))?;
-            let waits = blockers.is_some();
-            waits_since = waits.then(|| waits_since.unwrap_or_else(Instant::now));
-            let now_ended = blockers.filter(|_| may_end).unwrap_or_default();
+            let look = local.unblock_replay(&user, &mut unblocker).await;
+            let look = look.map_err(|error| failed(WHAT, error))?;
+            let (waits, now_ended) = (look.is_some(), look.unwrap_or_default());
             now_ended.iter().for_each(&on_end);
             ended.extend(now_ended);
             let missing = self.delays().await?.unreplayed_bytes;

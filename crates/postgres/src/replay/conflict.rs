@@ -1,6 +1,6 @@
 //! Decides which sessions a waiting replay waits for. No IO.
 
-use crate::terminated::Terminated;
+use crate::{lsn::Lsn, terminated::Terminated};
 
 /// What the process that replays WAL waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +36,10 @@ impl Wait {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Session {
     pub(super) who: Terminated,
+    /// The virtual ID of the transaction.
+    pub(super) transaction: String,
+    /// Whether Postgres shows when the transaction began. If not, its age is only a guess.
+    pub(super) has_start: bool,
     /// OID of its database.
     pub(super) database: u32,
     /// The oldest transaction that its snapshot sees as running.
@@ -49,7 +53,7 @@ pub(super) struct Session {
 /// What a WAL record changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
-    /// OID of the database.
+    /// OID of the database. 0 for a catalog that all databases share.
     database: u32,
     /// File number of the relation. It is the relation's OID unless the relation was rewritten.
     relation: u32,
@@ -76,44 +80,66 @@ impl Record {
     }
 }
 
-/// A replay that waits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Conflict {
+/// One wait of the replay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Standstill {
     /// Process ID of the replay.
     pub(super) startup: i32,
     pub(super) wait: Wait,
+    /// How far the replay has come.
+    pub(super) at: Lsn,
+}
+
+/// What one look at a waiting replay shows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Conflict {
+    pub(super) standstill: Standstill,
     /// All sessions with an open transaction, oldest first.
     pub(super) sessions: Vec<Session>,
     pub(super) record: Option<Record>,
 }
 
 impl Conflict {
-    /// The sessions that the replay waits for.
-    ///
-    /// If nothing shows which sessions these are, this is the session that is most likely in the way. The caller then
-    /// asks again.
-    pub(super) fn blockers(mut self) -> Vec<Terminated> {
-        if let Some(record) = &self.record {
-            self.sessions.retain(|session| session.database == record.database);
+    /// The sessions that the replay waits for. If nothing shows which these are, the one that is most likely in the way.
+    pub(super) fn blockers(&self) -> Vec<Terminated> {
+        let mut blockers: Vec<_> = self.proven().collect();
+        // With a horizon, probably nobody is in the way any more, but the replay has not looked again.
+        if blockers.is_empty() && !self.has_horizon() {
+            blockers.extend(self.suspects().first());
         }
-        let blocks: Vec<bool> = self.sessions.iter().map(|session| self.blocks(session)).collect();
-        let has_horizon = self.record.as_ref().is_some_and(|record| record.horizon.is_some());
-        let likely = match self.wait {
-            // Nobody is in the way any more, but the replay has not looked again.
-            Wait::Snapshot if has_horizon => None,
-            Wait::Snapshot => self.sessions.iter().position(|session| session.xmin.is_some()),
-            Wait::BufferPin => Some(0),
-            Wait::Lock | Wait::Tablespace => None,
-        };
-        let is_known = blocks.contains(&true);
-        let sessions = self.sessions.into_iter().enumerate();
-        let chosen = sessions
-            .filter(|(place, _)| if is_known { blocks[*place] } else { Some(*place) == likely });
-        chosen.map(|(_, session)| session.who).collect()
+        blockers.into_iter().map(|session| session.who.clone()).collect()
+    }
+
+    /// The sessions that are in the way. If the replay waits for a page, these are all that use its relation.
+    pub(super) fn proven(&self) -> impl Iterator<Item = &Session> {
+        self.concerned().filter(|session| self.blocks(session))
+    }
+
+    /// The sessions that may be in the way if none is [proven](Self::proven) to be, the most likely one first.
+    pub(super) fn suspects(&self) -> Vec<&Session> {
+        let mut suspects: Vec<_> = self.concerned().collect();
+        match self.standstill.wait {
+            // The replay waits for the whole transaction, also after the statement that had the snapshot.
+            Wait::Snapshot => suspects.sort_by_key(|it| it.xmin.is_some() == self.has_horizon()),
+            Wait::BufferPin => {}
+            Wait::Lock | Wait::Tablespace => suspects.clear(),
+        }
+        suspects
+    }
+
+    fn has_horizon(&self) -> bool {
+        self.standstill.wait == Wait::Snapshot
+            && self.record.as_ref().is_some_and(|record| record.horizon.is_some())
+    }
+
+    /// The sessions that can use the record's relation.
+    fn concerned(&self) -> impl Iterator<Item = &Session> {
+        let database = self.record.as_ref().map_or(0, |record| record.database);
+        self.sessions.iter().filter(move |session| database == 0 || session.database == database)
     }
 
     fn blocks(&self, session: &Session) -> bool {
-        match (self.wait, &self.record) {
+        match (self.standstill.wait, &self.record) {
             (Wait::Lock, _) => session.holds_lock,
             (Wait::Tablespace, _) => true,
             (Wait::Snapshot, Some(Record { horizon: Some(horizon), .. })) => {
@@ -131,10 +157,16 @@ fn follows(one: u32, other: u32) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn session(pid: i32, database: u32, xmin: u32, holds_lock: bool, relation: u32) -> Session {
+    pub(in crate::replay) fn session(
+        pid: i32,
+        database: u32,
+        xmin: u32,
+        holds_lock: bool,
+        relation: u32,
+    ) -> Session {
         let who = Terminated {
             client: String::new(),
             pid,
@@ -144,7 +176,24 @@ mod tests {
             state: "active".to_owned(),
             age_ms: 60_000,
         };
-        Session { who, database, xmin: Some(xmin), holds_lock, relations: vec![relation] }
+        Session {
+            who,
+            transaction: format!("{pid}/1"),
+            has_start: true,
+            database,
+            xmin: Some(xmin),
+            holds_lock,
+            relations: vec![relation],
+        }
+    }
+
+    pub(in crate::replay) fn conflict(
+        wait: Wait,
+        record: Option<&str>,
+        sessions: Vec<Session>,
+    ) -> Conflict {
+        let record = record.map(|line| Record::parse(line).expect("a record"));
+        Conflict { standstill: Standstill { startup: 9, wait, at: Lsn(1) }, sessions, record }
     }
 
     fn blockers(wait: Wait, record: Option<&str>) -> Vec<i32> {
@@ -153,13 +202,12 @@ mod tests {
             session(2, 5, 738, true, 16_384),
             session(3, 5, 741, false, 16_390),
         ];
-        let record = record.map(|line| Record::parse(line).expect("a record"));
-        let conflict = Conflict { startup: 9, wait, sessions, record };
-        conflict.blockers().into_iter().map(|session| session.pid).collect()
+        conflict(wait, record, sessions).blockers().into_iter().map(|session| session.pid).collect()
     }
 
-    const PRUNE: &str = "rmgr: Heap2  len (rec/tot): 90/ 90, tx: 0, lsn: 0/0303D500, prev 0/0303D4D8, \
-        desc: PRUNE_VACUUM_SCAN snapshotConflictHorizon: 740, isCatalogRel: F, blkref #0: rel 1663/5/16384 blk 0";
+    pub(in crate::replay) const PRUNE: &str = "rmgr: Heap2  len (rec/tot): 90/ 90, tx: 0, lsn: 0/0303D500, \
+        prev 0/0303D4D8, desc: PRUNE_VACUUM_SCAN snapshotConflictHorizon: 740, isCatalogRel: F, \
+        blkref #0: rel 1663/5/16384 blk 0";
 
     #[test]
     fn only_the_sessions_that_postgres_itself_would_end_are_in_the_way() {
@@ -167,6 +215,12 @@ mod tests {
         assert_eq!(blockers(Wait::Snapshot, Some(PRUNE)), [2]);
         assert_eq!(blockers(Wait::BufferPin, Some(PRUNE)), [2]);
         assert_eq!(blockers(Wait::Tablespace, None), [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_shared_catalog_concerns_the_sessions_of_all_databases() {
+        let shared = PRUNE.replace("1663/5/16384", "1664/0/1260");
+        assert_eq!(blockers(Wait::Snapshot, Some(&shared)), [1, 2]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use pgcm_postgres::replay::Patience;
 use pgcm_system::poke::Urgency;
 use slog::{info, warn};
 
@@ -20,6 +21,7 @@ use crate::{
         postmaster::Process,
     },
     promotion::{
+        blockers::Blockers,
         election,
         eligibility::{
             PromotionEligibility, promotion_eligibility, score_refusal, shutdown_refusal,
@@ -79,10 +81,10 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     let data = cib.data_status(&agent.node, agent.names());
     archive::keep_for_promotion(agent, &state, data);
     let early = second.clone().filter(|name| second_copy::is_whole(&state, name));
-    let mut ended = Vec::new();
+    let mut blockers = Blockers::new(Patience::Shared);
     let (taken, _, ()) = tokio::join!(
         takeover::end_other_claims(agent, &cib, early.as_deref()),
-        writable::unblock(agent, &local, &mut ended),
+        blockers.end(agent, &local),
         // This writes to disk while Pacemaker's tools run.
         async { watch::expect_promotion(agent) }
     );
@@ -108,13 +110,13 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
             agent.show_status(Status::Primary).await;
         }
     };
-    let writable = writable::accepts_writes(agent, &local, agent.left(), &mut ended);
+    let writable = writable::accepts_writes(agent, &local, agent.left(), &mut blockers);
     let (promoted, ()) = tokio::join!(writable, status);
     if !promoted? {
         return unfinished::leave_promotion(agent);
     }
     agent.poke(Urgency::Now);
-    writable::report_ended(agent, &ended);
+    blockers.report(agent);
     if cib.has_move_by_hand {
         agent.tolerate("promotion scores", outrank_others(agent, &cib).await);
     }

@@ -77,6 +77,37 @@ fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
     assert!(innocent.runs(), "{}", promoted.stderr);
 }
 
+#[test]
+fn a_promotion_ends_short_queries_only_after_it_has_waited_half_a_second_for_them() {
+    let cluster = Cluster::pair();
+    cluster.alter_system("pg02", "max_standby_streaming_delay = -1");
+    cluster.sql("pg01", "create table shelf ()");
+    cluster.gets_table("pg02", "shelf");
+    let reads =
+        "do $$ begin loop perform from shelf; perform pg_sleep(0.2); commit; end loop; end $$";
+    let mut reader = Process::start(&mut cluster.psql("pg02", reads));
+    eventually("the reader runs", || {
+        let sleeps = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+        equal(cluster.answer("pg02", sleeps), "1")
+    });
+    // The replay waits for one query at each of these locks, so it would take minutes.
+    let locks = "do $$ begin for n in 1..5000 loop
+                     set local synchronous_commit = off; lock shelf; commit;
+                 end loop; end $$";
+    cluster.sql("pg01", locks);
+    eventually("the replay waits", || replay_waits(&cluster, "pg02"));
+    cluster.act("pg01", "demote").with(0);
+    let promoted = cluster.act("pg02", "promote").with(0);
+    promoted.never_logged("agent.promote.unfinished");
+    goal("promote while short queries hold up the replay", promoted.took, AT_ONCE);
+    eventually("the reader has ended", || !reader.runs());
+    let ended = promoted.stderr.lines().find(|line| line.contains("agent.promote.unblock"));
+    let ended = ended.expect("the reader is named");
+    let number = |key| ended.split(", ").find_map(|it| it.strip_prefix(key)?.parse::<u64>().ok());
+    let (age, waited) = (number("age_ms: ").expect(ended), number("waited_ms: ").expect(ended));
+    assert!(age.max(waited) >= 500, "{ended}");
+}
+
 /// Makes `node` ask an archive that has nothing and needs 1.5 s to say so. Returns how often it was asked.
 fn slow_archive<'a>(cluster: &'a Cluster, node: &str) -> impl Fn() -> usize + use<'a> {
     let (script, calls) = (cluster.path("restore"), cluster.path("restore-calls"));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::pid_file::Phase;
+use pgcm_postgres::{pid_file::Phase, replay::Patience};
 use pgcm_system::poke::Urgency;
 use slog::info;
 use tokio::time::timeout;
@@ -14,6 +14,7 @@ use crate::{
     failure::Failure,
     postgres::{postmaster::Process, server_log::ServerLog},
     promotion::{
+        blockers::Blockers,
         eligibility::{PromotionEligibility, promotion_eligibility},
         writable,
     },
@@ -142,7 +143,9 @@ async fn finish_promotion(agent: &Agent) -> Result<Option<OcfCode>, Failure> {
         let limit = agent.share(4, PROMOTED_SOON);
         // If one of its processes has crashed, the server has restarted the others and forgotten the request.
         let _ = timeout(limit, local.promote()).await;
-        if !writable::accepts_writes(agent, &local, limit, &mut Vec::new()).await? {
+        // Writers have waited for a whole `promote` already.
+        let mut blockers = Blockers::new(Patience::Spent);
+        if !writable::accepts_writes(agent, &local, limit, &mut blockers).await? {
             unfinished::expect_progress(agent, state.replayed)?;
             return continues;
         }
