@@ -1,5 +1,7 @@
-//! Reports on every standby, in the way of replay, and an archive that needs 1.5 s for each answer. Neither holds up a
-//! promotion.
+//! Reports and short queries in the way of replay, and an archive that needs 1.5 s for each answer. None of them holds
+//! up a promotion.
+
+mod short_queries;
 
 use std::time::Duration;
 

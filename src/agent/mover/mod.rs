@@ -110,6 +110,8 @@ pub struct Mover<P = Postgres> {
     prepared: Mutex<Option<(Instant, Observation)>>,
     /// The receivers of WAL that the last move has disconnected.
     receivers: Mutex<Vec<Terminated>>,
+    /// The sessions that supervise has ended for the last promotion of this node.
+    blockers: Mutex<Vec<Terminated>>,
     /// Counts the running moves and restarts: each holds a clone.
     at_work: Arc<()>,
 }
@@ -133,6 +135,7 @@ impl<P: LocalPostgres> Mover<P> {
             withdrawn: Mutex::default(),
             prepared: Mutex::default(),
             receivers: Mutex::default(),
+            blockers: Mutex::default(),
             at_work: Arc::default(),
         }
     }

@@ -1,6 +1,6 @@
 //! Prepares this node's Postgres for a move, before clients are held.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
@@ -9,8 +9,8 @@ use pgcm_postgres::{
     terminated::Terminated,
 };
 use pgcm_system::{clock, error::chain, poll::Poller};
-use slog::warn;
-use tokio::time::{Instant, timeout};
+use slog::{info, warn};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
@@ -27,6 +27,8 @@ const SYNCHRONOUS_WITHIN: Duration = Duration::from_secs(30);
 const ALMOST_NOTHING_BYTES: u64 = 16 << 20;
 /// A CHECKPOINT before a move is repeated only if it took longer than this.
 const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
+/// A server that is being restarted fails each question.
+const AFTER_ERROR: Duration = Duration::from_secs(1);
 
 impl Mover<Postgres> {
     /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
@@ -43,6 +45,7 @@ impl Mover<Postgres> {
         limit: Duration,
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let begun = Instant::now();
+        self.blockers.lock().clear();
         let mut asked = None;
         if let Some(target) = target {
             match self.synchronize(target, limit).await {
@@ -99,12 +102,30 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Keeps the promotion of this node from sleeping, unless the resource agent does that. It never ends.
+    /// Keeps the promotion of this node from waiting for sessions, and from sleeping unless the resource agent does
+    /// that. It never ends.
     pub async fn hasten_promotion(&self) -> Infallible {
-        if let Promotions::Watched(_) = self.manager.promotions() {
-            self.postgres.keep_recovery_awake().await;
-        }
-        pending().await
+        let wake = async {
+            if let Promotions::Watched(_) = self.manager.promotions() {
+                self.postgres.keep_recovery_awake().await;
+            }
+        };
+        // Only pgcm's own resource agent does this too.
+        let unblock = async {
+            loop {
+                let Err(error) =
+                    self.postgres.unblock_promotion(|one| self.note_end(one, &self.blockers)).await;
+                info!(self.log, "cannot find out whether a promotion waits for a session, trying again";
+                    "event" => "move.replay.blind", "error" => %chain(&error));
+                sleep(AFTER_ERROR).await;
+            }
+        };
+        tokio::join!(unblock, wake).0
+    }
+
+    /// The sessions that [`Self::hasten_promotion`] has ended since the last [`Self::prepare`].
+    pub fn ended_for_promotion(&self) -> Vec<Terminated> {
+        self.blockers.lock().clone()
     }
 
     /// The pages that this node's Postgres uses most, as far as it lists them within `limit`.
@@ -133,18 +154,21 @@ impl Mover<Postgres> {
         limit: Duration,
         ended: &Mutex<Vec<Terminated>>,
     ) -> Result<(), MoveError> {
-        let on_end = |one: &Terminated| {
-            ended.lock().push(one.clone());
-            warn!(self.log, "ended a session that kept this standby from replaying WAL";
-                "event" => "move.replay.unblock", "pid" => one.pid, "user" => &one.user,
-                "database" => &one.database, "application" => &one.application,
-                "state" => &one.state, "age_ms" => one.age_ms);
-        };
+        let on_end = |one: &Terminated| self.note_end(one, ended);
         let missing_bytes = self.postgres.catch_up(limit, on_end).await?.missing_bytes;
         if missing_bytes > 0 {
             return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
         }
         Ok(())
+    }
+
+    /// Logs that the replay has waited for `one`, and adds it to `ended`.
+    fn note_end(&self, one: &Terminated, ended: &Mutex<Vec<Terminated>>) {
+        ended.lock().push(one.clone());
+        warn!(self.log, "ended a session that kept this standby from replaying WAL";
+            "event" => "move.replay.unblock", "pid" => one.pid, "user" => &one.user,
+            "database" => &one.database, "application" => &one.application,
+            "state" => &one.state, "age_ms" => one.age_ms);
     }
 
     /// Runs CHECKPOINT until that is short. Returns how long all of them took.

@@ -89,7 +89,13 @@ fn moved(primary: Primary) -> pb::MigrateResponse {
 impl pb::agent_server::Agent for Api {
     async fn health(&self, _: Request<pb::HealthRequest>) -> Answer<pb::HealthResponse> {
         let received_unix_ms = clock::unix_ms();
-        let found = self.look().await?;
+        let mut found = self.look().await?;
+        for one in self.parts.mover.iter().flat_map(|it| it.ended_for_promotion()) {
+            // The resource agent may have ended it at the same moment.
+            if found.terminated.iter().all(|it| it.pid != one.pid) {
+                found.terminated.push(one);
+            }
+        }
         let writes = found.writes.unwrap_or_default();
         Ok(Response::new(pb::HealthResponse {
             components: all(found.components),

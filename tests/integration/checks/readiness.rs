@@ -176,6 +176,41 @@ async fn short_queries_are_not_ended_although_the_replay_waits_for_one_after_the
 }
 
 #[tokio::test]
+async fn a_series_of_short_queries_is_ended_only_if_it_keeps_the_replay_far_behind() {
+    let primary = start_postgres().await;
+    let sql = connect(primary.port, "postgres").await.expect("connected");
+    sql.batch_execute("CREATE TABLE shelf ()").await.expect("made");
+    let standby = start_standby(&primary, "pg02").await;
+    let there = connect(standby.port, "postgres").await.expect("connected");
+    there.batch_execute("ALTER SYSTEM SET max_standby_streaming_delay = -1").await.expect("set");
+    there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    let reader = connect(standby.port, "postgres").await.expect("connected");
+    let reads =
+        "DO $$ BEGIN LOOP PERFORM FROM shelf; PERFORM pg_sleep(0.1); COMMIT; END LOOP; END $$";
+    let reader = tokio::spawn(async move { reader.batch_execute(reads).await });
+    let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    eventually("the reader runs", async || value(&there, sleeps).await == "1").await;
+    let locks = "DO $$ BEGIN FOR n IN 1..5000 LOOP
+                     SET LOCAL synchronous_commit = off; LOCK shelf; COMMIT;
+                 END LOOP; END $$";
+    sql.batch_execute(locks).await.expect("locked");
+    let observer = observer(&standby, "127.0.0.1");
+    let waits = async || !observer.replay_blockers().await.expect("an answer").is_empty();
+    eventually("the replay waits", waits).await;
+    let near = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
+    // On a busy machine a query is not short.
+    assert!(near.missing_bytes == 0 && near.ended.iter().all(|it| it.age_ms >= 500), "{near:?}");
+
+    let fill = "SELECT pg_logical_emit_message(true, 'fill', repeat('x', 8 << 20))";
+    sql.batch_execute(fill).await.expect("written");
+    let is_far = "SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 8 << 20";
+    let is_far = async || reader.is_finished() || value(&there, is_far).await == "t";
+    eventually("the replay is far behind", is_far).await;
+    let far = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
+    assert_eq!((far.missing_bytes, near.ended.len() + far.ended.len()), (0, 1));
+}
+
+#[tokio::test]
 async fn a_standby_that_cannot_replay_in_time_is_said_to_be_behind() {
     let primary = start_postgres().await;
     let sql = connect(primary.port, "postgres").await.expect("connected");

@@ -1,16 +1,19 @@
 //! Whether this standby could be promoted at once: what would delay it, and the wait until it has replayed its WAL.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use pgcm_system::{poll::Poller, user::Identity};
 use serde::Deserialize;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
 
 use crate::{
     local::{Connection, SqlError},
     observer::{Postgres, PostgresError, refused},
-    replay::{Patience, Unblocker},
+    replay::{Pace, Patience, Unblocker, WAITS},
     terminated::Terminated,
 };
 
@@ -18,6 +21,9 @@ use crate::{
 const ALMOST_NOTHING_BYTES: i64 = 4 << 20;
 /// Interval between two looks at the replay.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between two questions whether a promotion waits for the replay. Promotions rarely wait, and each question
+/// takes CPU time while clients are held.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 /// A faster or slower answer is not measured again.
 const FAST: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(200);
@@ -123,6 +129,9 @@ impl Postgres {
     /// Waits until this standby has replayed almost all WAL that it has received, at most `limit`. Ends the sessions
     /// that the replay waits for, unless they end by themselves, and calls `on_end` for each. Returns at once on a
     /// primary.
+    ///
+    /// Short queries may hold up the last part. The hold stops those that come through a PgBouncer which
+    /// pgcm pauses, and [`Self::unblock_promotion`] ends the others.
     pub async fn catch_up(
         &self,
         limit: Duration,
@@ -132,6 +141,7 @@ impl Postgres {
         let poller = Poller::new(limit, POLL_INTERVAL);
         let (local, user) = self.as_owner().await?;
         let (mut ended, mut unblocker) = (Vec::new(), Unblocker::new(Patience::Each));
+        let mut pace = Pace::until(Instant::now() + limit);
         loop {
             let look = local.unblock_replay(&user, &mut unblocker).await;
             let look = look.map_err(|error| failed(WHAT, error))?;
@@ -139,12 +149,40 @@ impl Postgres {
             now_ended.iter().for_each(&on_end);
             ended.extend(now_ended);
             let missing = self.delays().await?.unreplayed_bytes;
-            if !waits && missing <= ALMOST_NOTHING_BYTES {
+            let surplus = u64::try_from(missing - ALMOST_NOTHING_BYTES).unwrap_or(0);
+            if surplus == 0 && (!waits || unblocker.crawls()) {
                 return Ok(CaughtUp { ended, missing_bytes: 0 });
             }
+            unblocker.patience = pace.allows(surplus, unblocker.waited(), Instant::now());
             if !poller.again().await {
                 return Ok(CaughtUp { ended, missing_bytes: missing.unsigned_abs().max(1) });
             }
+        }
+    }
+
+    /// Ends the sessions that the replay waits for, once somebody has asked for a promotion. Calls `on_end` for each.
+    /// Returns only with an error, so the caller sets the time limit.
+    pub async fn unblock_promotion(
+        &self,
+        on_end: impl Fn(&Terminated) + Send + Sync,
+    ) -> Result<Infallible, PostgresError> {
+        const WHAT: &str = "end the sessions that its promotion waits for";
+        // The server removes this file only when it has run out of WAL to replay.
+        let is_held_up = format!(
+            "SELECT EXISTS ({WAITS}) AND (pg_stat_file('promote', true)).size IS NOT NULL AS is_held_up"
+        );
+        loop {
+            sleep(PROMOTION_INTERVAL).await;
+            if self.one(WHAT, &is_held_up).await? {
+                break;
+            }
+        }
+        let (local, user) = self.as_owner().await?;
+        let mut unblocker = Unblocker::new(Patience::Shared);
+        loop {
+            let look = local.unblock_replay(&user, &mut unblocker).await;
+            look.map_err(|error| failed(WHAT, error))?.iter().flatten().for_each(&on_end);
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -110,7 +110,7 @@ impl Conflict {
         blockers.into_iter().map(|session| session.who.clone()).collect()
     }
 
-    /// The sessions that are in the way. If the replay waits for a page, these are all that use its relation.
+    /// The sessions that are in the way. If the replay waits for a page, these are all whose queries may use its relation.
     pub(super) fn proven(&self) -> impl Iterator<Item = &Session> {
         self.concerned().filter(|session| self.blocks(session))
     }
@@ -121,7 +121,8 @@ impl Conflict {
         match self.standstill.wait {
             // The replay waits for the whole transaction, also after the statement that had the snapshot.
             Wait::Snapshot => suspects.sort_by_key(|it| it.xmin.is_some() == self.has_horizon()),
-            Wait::BufferPin => {}
+            // A query or a cursor that uses a page has a snapshot.
+            Wait::BufferPin => suspects.retain(|it| it.xmin.is_some()),
             Wait::Lock | Wait::Tablespace => suspects.clear(),
         }
         suspects
@@ -145,7 +146,9 @@ impl Conflict {
             (Wait::Snapshot, Some(Record { horizon: Some(horizon), .. })) => {
                 session.xmin.is_some_and(|xmin| !follows(xmin, *horizon))
             }
-            (Wait::BufferPin, Some(record)) => session.relations.contains(&record.relation),
+            (Wait::BufferPin, Some(record)) => {
+                session.xmin.is_some() && session.relations.contains(&record.relation)
+            }
             _ => false,
         }
     }
@@ -221,6 +224,16 @@ pub(super) mod tests {
     fn a_shared_catalog_concerns_the_sessions_of_all_databases() {
         let shared = PRUNE.replace("1663/5/16384", "1664/0/1260");
         assert_eq!(blockers(Wait::Snapshot, Some(&shared)), [1, 2]);
+    }
+
+    #[test]
+    fn a_transaction_without_a_query_or_cursor_uses_no_page() {
+        let idle = Session { xmin: None, ..session(1, 5, 0, false, 16_384) };
+        for record in [None, Some(PRUNE)] {
+            let sessions = vec![idle.clone(), session(2, 5, 738, false, 16_384)];
+            let blockers = conflict(Wait::BufferPin, record, sessions).blockers();
+            assert_eq!(Vec::from_iter(blockers.iter().map(|it| it.pid)), [2]);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! sessions that Postgres itself would end.
 
 mod conflict;
+mod pace;
 mod unblocker;
 
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use nix::{
 use pgcm_system::user::Identity;
 use tokio_postgres::SimpleQueryRow;
 
+pub(crate) use self::pace::Pace;
 pub use self::unblocker::{Patience, Unblocker};
 use crate::{
     local::{Connection, SqlError, parsed},
@@ -25,7 +27,7 @@ use crate::{
 };
 
 /// Returns a row if the replay waits. This is fast, because clients wait for a promotion.
-const WAITS: &str = "
+pub(crate) const WAITS: &str = "
 select pid, wait_event, pg_last_wal_replay_lsn() from pg_stat_activity
  where backend_type = 'startup'
    and (wait_event_type in ('Lock', 'BufferPin') or wait_event = 'BufferCleanup' or wait_event like 'RecoveryConflict%')";
@@ -109,7 +111,11 @@ impl Connection {
         );
         let pids: Vec<i32> =
             self.ask(&end).await?.iter().filter_map(|row| parsed(row, 0)).collect();
-        Ok(sessions.into_iter().map(|it| it.who).filter(|who| pids.contains(&who.pid)).collect())
+        let ended = sessions.into_iter().filter(|it| pids.contains(&it.who.pid));
+        // Without a start, the age is only the time for which pgcm has watched.
+        Ok(ended
+            .map(|it| if it.has_start { it.who } else { Terminated { age_ms: 0, ..it.who } })
+            .collect())
     }
 
     async fn conflict(&self, user: &Identity) -> Result<Option<Conflict>, SqlError> {

@@ -14,6 +14,8 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const LOOKS_AGAIN: Duration = Duration::from_millis(1100);
 /// A replay that was woken goes on within this time, if nobody is in its way.
 const GOES_ON: Duration = Duration::from_millis(200);
+/// So many waits in a row are a series.
+const SERIES: u32 = 3;
 
 /// Which transactions get time to end by themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,13 +31,15 @@ pub enum Patience {
 /// Remembers the looks at one replay.
 #[derive(Debug)]
 pub struct Unblocker {
-    patience: Patience,
+    pub(crate) patience: Patience,
     /// Whether each look ends with a signal to the replay.
     pub(super) wakes_replay: bool,
     /// When each open transaction was first seen, by its virtual ID.
     first_seen: HashMap<String, Instant>,
-    /// The time of the last look, if the replay waited then.
-    last_look: Option<Instant>,
+    /// The last look, if the replay waited then.
+    last_look: Option<(Instant, Standstill)>,
+    /// How often the replay has gone on by itself since a session had to end.
+    steps: u32,
     waited: Duration,
     case: Option<Case>,
     /// Process IDs.
@@ -89,6 +93,7 @@ impl Unblocker {
             wakes_replay: false,
             first_seen,
             last_look: None,
+            steps: 0,
             waited: Duration::ZERO,
             case: None,
             ended,
@@ -99,6 +104,14 @@ impl Unblocker {
     #[must_use]
     pub fn waited(&self) -> Duration {
         self.waited
+    }
+
+    /// Whether the replay waits for one short query after the other. Patience does not end such a series.
+    pub(crate) fn crawls(&self) -> bool {
+        let is_stuck = |(look, at)| {
+            self.case.as_ref().is_some_and(|it| it.standstill == at && it.began < look)
+        };
+        self.steps >= SERIES && self.waited >= 2 * PATIENCE && !self.last_look.is_some_and(is_stuck)
     }
 
     pub(super) fn sees_no_wait(&mut self) {
@@ -112,7 +125,10 @@ impl Unblocker {
 
     /// The sessions to end now.
     pub(super) fn choose(&mut self, mut conflict: Conflict, now: Instant) -> Vec<Session> {
-        self.waited += self.last_look.replace(now).map_or(Duration::ZERO, |last| now - last);
+        if let Some((last, standstill)) = self.last_look.replace((now, conflict.standstill)) {
+            self.waited += now - last;
+            self.steps += u32::from(standstill != conflict.standstill);
+        }
         if conflict.sessions.is_empty() {
             // This look was too early or too late to show anything.
             return Vec::new();
@@ -130,6 +146,9 @@ impl Unblocker {
         chosen.retain(|session| !self.spares(session, &case, now));
         if has_proof || !chosen.is_empty() {
             case.explained = now;
+        }
+        if !chosen.is_empty() {
+            self.steps = 0;
         }
         self.case = Some(case);
         chosen.into_iter().cloned().collect()

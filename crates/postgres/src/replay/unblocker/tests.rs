@@ -103,3 +103,18 @@ fn a_page_that_is_used_only_briefly_costs_no_other_session() {
         assert_eq!(looks.at(1000 + limit, pin(2)), [1]);
     }
 }
+
+#[test]
+fn a_replay_crawls_if_it_gets_past_one_short_query_after_the_other() {
+    let mut looks = Looks::new(Patience::Each);
+    let mut crawls = |ms, number: u32| {
+        let mut wait = lock(number, Some(0));
+        wait.standstill.at = Lsn(number.into());
+        looks.at(ms, wait);
+        looks.0.crawls()
+    };
+    let series = [(0, 1), (300, 2), (600, 3), (900, 4), (1200, 5)];
+    assert_eq!(series.map(|(ms, number)| crawls(ms, number)), [false, false, false, false, true]);
+    assert!(!crawls(1300, 5), "this one may be long");
+    assert!(!crawls(1700, 5) && !crawls(1750, 6), "it had to be ended");
+}
