@@ -132,7 +132,11 @@ async fn a_dry_run_prints_the_plan_and_touches_nothing() {
 }
 
 /// Runs a failover with `options` on app01, and kills it at `moment`.
-async fn kill_failover(cluster: &Cluster, options: &str, moment: impl Future<Output = ()>) {
+pub(crate) async fn kill_failover(
+    cluster: &Cluster,
+    options: &str,
+    moment: impl Future<Output = ()>,
+) {
     let script = format!(
         "pgcm failover {} {options} & echo $! > /tmp/killed.pid; wait $!",
         patient_checks()

@@ -1,6 +1,6 @@
 //! Prepares this node's Postgres for a move, before clients are held.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
@@ -102,28 +102,30 @@ impl Mover<Postgres> {
         (ended.into_inner(), took)
     }
 
-    /// Keeps the promotion of this node from waiting for sessions, and from sleeping unless the resource agent does
-    /// that. It never ends.
+    /// Keeps the promotion of this node from sleeping, unless the resource agent does that. It never ends.
     pub async fn hasten_promotion(&self) -> Infallible {
-        let wake = async {
-            if let Promotions::Watched(_) = self.manager.promotions() {
-                self.postgres.keep_recovery_awake().await;
-            }
-        };
-        // Only pgcm's own resource agent does this too.
-        let unblock = async {
-            loop {
-                let Err(error) =
-                    self.postgres.unblock_promotion(|one| self.note_end(one, &self.blockers)).await;
-                info!(self.log, "cannot find out whether a promotion waits for a session, trying again";
-                    "event" => "move.replay.blind", "error" => %chain(&error));
+        if let Promotions::Watched(_) = self.manager.promotions() {
+            self.postgres.keep_recovery_awake().await;
+        }
+        pending().await
+    }
+
+    /// Ends the sessions that a promotion of this node waits for, until the node is promoted or `limit` is over. Of the
+    /// cluster managers and resource agents, only pgcm's own agent does that too.
+    pub async fn unblock_promotion(self: Arc<Self>, limit: Duration) {
+        let unblock = || self.postgres.unblock_promotion(|one| self.note_end(one, &self.blockers));
+        let until_promoted = async {
+            let Err(error) = unblock().await else { return };
+            info!(self.log, "cannot find out whether a promotion waits for a session, trying again";
+                "event" => "move.replay.blind", "error" => %chain(&error));
+            while unblock().await.is_err() {
                 sleep(AFTER_ERROR).await;
             }
         };
-        tokio::join!(unblock, wake).0
+        let _ = timeout(limit, until_promoted).await;
     }
 
-    /// The sessions that [`Self::hasten_promotion`] has ended since the last [`Self::prepare`].
+    /// The sessions that [`Self::unblock_promotion`] has ended since the last [`Self::prepare`].
     pub fn ended_for_promotion(&self) -> Vec<Terminated> {
         self.blockers.lock().clone()
     }

@@ -184,12 +184,17 @@ async fn a_series_of_short_queries_is_ended_only_if_it_keeps_the_replay_far_behi
     let there = connect(standby.port, "postgres").await.expect("connected");
     there.batch_execute("ALTER SYSTEM SET max_standby_streaming_delay = -1").await.expect("set");
     there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-    let reader = connect(standby.port, "postgres").await.expect("connected");
-    let reads =
-        "DO $$ BEGIN LOOP PERFORM FROM shelf; PERFORM pg_sleep(0.1); COMMIT; END LOOP; END $$";
-    let reader = tokio::spawn(async move { reader.batch_execute(reads).await });
+    // Between two queries of a single reader, the replay could run to its end.
+    let mut readers = Vec::new();
+    for seconds in [0.1, 0.13] {
+        let reader = connect(standby.port, "postgres").await.expect("connected");
+        let reads = format!(
+            "DO $$ BEGIN LOOP PERFORM FROM shelf; PERFORM pg_sleep({seconds}); COMMIT; END LOOP; END $$"
+        );
+        readers.push(tokio::spawn(async move { reader.batch_execute(&reads).await }));
+    }
     let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    eventually("the reader runs", async || value(&there, sleeps).await == "1").await;
+    eventually("the readers run", async || value(&there, sleeps).await == "2").await;
     let locks = "DO $$ BEGIN FOR n IN 1..5000 LOOP
                      SET LOCAL synchronous_commit = off; LOCK shelf; COMMIT;
                  END LOOP; END $$";
@@ -204,10 +209,11 @@ async fn a_series_of_short_queries_is_ended_only_if_it_keeps_the_replay_far_behi
     let fill = "SELECT pg_logical_emit_message(true, 'fill', repeat('x', 8 << 20))";
     sql.batch_execute(fill).await.expect("written");
     let is_far = "SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 8 << 20";
-    let is_far = async || reader.is_finished() || value(&there, is_far).await == "t";
+    let is_far =
+        async || readers.iter().any(|it| it.is_finished()) || value(&there, is_far).await == "t";
     eventually("the replay is far behind", is_far).await;
     let far = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
-    assert_eq!((far.missing_bytes, near.ended.len() + far.ended.len()), (0, 1));
+    assert!(far.missing_bytes == 0 && near.ended.len() + far.ended.len() > 0, "{far:?}");
 }
 
 #[tokio::test]

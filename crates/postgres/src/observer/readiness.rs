@@ -1,9 +1,6 @@
 //! Whether this standby could be promoted at once: what would delay it, and the wait until it has replayed its WAL.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use pgcm_system::{poll::Poller, user::Identity};
 use serde::Deserialize;
@@ -37,6 +34,14 @@ pub enum ArchiveError {
     Postgres(#[from] PostgresError),
     #[error("the shell of Postgres cannot run it")]
     NotRun,
+}
+
+/// How far a promotion has come.
+#[derive(Deserialize)]
+struct Stage {
+    is_standby: bool,
+    /// Whether the promotion was asked for, and waits for a session.
+    is_held_up: bool,
 }
 
 /// Settings of a standby that matter when it is promoted.
@@ -161,28 +166,32 @@ impl Postgres {
     }
 
     /// Ends the sessions that the replay waits for, once somebody has asked for a promotion. Calls `on_end` for each.
-    /// Returns only with an error, so the caller sets the time limit.
+    /// Returns once the server is a primary, so the caller sets the time limit.
     pub async fn unblock_promotion(
         &self,
         on_end: impl Fn(&Terminated) + Send + Sync,
-    ) -> Result<Infallible, PostgresError> {
+    ) -> Result<(), PostgresError> {
         const WHAT: &str = "end the sessions that its promotion waits for";
         // The server removes this file only when it has run out of WAL to replay.
-        let is_held_up = format!(
-            "SELECT EXISTS ({WAITS}) AND (pg_stat_file('promote', true)).size IS NOT NULL AS is_held_up"
+        let stage = format!(
+            "SELECT pg_is_in_recovery() AS is_standby,
+                    EXISTS ({WAITS}) AND (pg_stat_file('promote', true)).size IS NOT NULL AS is_held_up"
         );
-        loop {
-            sleep(PROMOTION_INTERVAL).await;
-            if self.one(WHAT, &is_held_up).await? {
-                break;
-            }
-        }
-        let (local, user) = self.as_owner().await?;
         let mut unblocker = Unblocker::new(Patience::Shared);
+        let mut session = None;
         loop {
-            let look = local.unblock_replay(&user, &mut unblocker).await;
-            look.map_err(|error| failed(WHAT, error))?.iter().flatten().for_each(&on_end);
-            sleep(POLL_INTERVAL).await;
+            sleep(if session.is_some() { POLL_INTERVAL } else { PROMOTION_INTERVAL }).await;
+            let Stage { is_standby, is_held_up } = self.one(WHAT, &stage).await?;
+            if !is_standby {
+                return Ok(());
+            }
+            if is_held_up && session.is_none() {
+                session = Some(self.as_owner().await?);
+            }
+            if let Some((local, user)) = &session {
+                let look = local.unblock_replay(user, &mut unblocker).await;
+                look.map_err(|error| failed(WHAT, error))?.iter().flatten().for_each(&on_end);
+            }
         }
     }
 

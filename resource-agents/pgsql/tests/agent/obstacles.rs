@@ -83,12 +83,16 @@ fn a_promotion_ends_short_queries_only_after_it_has_waited_half_a_second_for_the
     cluster.alter_system("pg02", "max_standby_streaming_delay = -1");
     cluster.sql("pg01", "create table shelf ()");
     cluster.gets_table("pg02", "shelf");
-    let reads =
-        "do $$ begin loop perform from shelf; perform pg_sleep(0.2); commit; end loop; end $$";
-    let mut reader = Process::start(&mut cluster.psql("pg02", reads));
-    eventually("the reader runs", || {
+    // Between two queries of a single reader, the replay could run to its end.
+    let mut readers = [0.1, 0.13].map(|seconds| {
+        let reads = format!(
+            "do $$ begin loop perform from shelf; perform pg_sleep({seconds}); commit; end loop; end $$"
+        );
+        Process::start(&mut cluster.psql("pg02", &reads))
+    });
+    eventually("the readers run", || {
         let sleeps = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
-        equal(cluster.answer("pg02", sleeps), "1")
+        equal(cluster.answer("pg02", sleeps), "2")
     });
     // The replay waits for one query at each of these locks, so it would take minutes.
     let locks = "do $$ begin for n in 1..5000 loop
@@ -100,7 +104,7 @@ fn a_promotion_ends_short_queries_only_after_it_has_waited_half_a_second_for_the
     let promoted = cluster.act("pg02", "promote").with(0);
     promoted.never_logged("agent.promote.unfinished");
     goal("promote while short queries hold up the replay", promoted.took, AT_ONCE);
-    eventually("the reader has ended", || !reader.runs());
+    eventually("a reader has ended", || !readers.iter_mut().all(Process::runs));
     let ended = promoted.stderr.lines().find(|line| line.contains("agent.promote.unblock"));
     let ended = ended.expect("the reader is named");
     let number = |key| ended.split(", ").find_map(|it| it.strip_prefix(key)?.parse::<u64>().ok());
