@@ -116,7 +116,8 @@ fn short_in(cell: Cell) -> &'static [Limit] {
         Way::CutFromOne | Way::CutFromAll => match (way, point.step) {
             // Nobody calls the application's proxy any more.
             (Way::CutFromOne, "resume" | "verify") => &[],
-            (_, "checks" | "verify") => &[Health],
+            // After the lock, the next call to that proxy asks what its clients are doing.
+            (Way::CutFromOne, "lock") | (_, "checks" | "verify") => &[Health],
             (Way::CutFromAll, "lock") | (_, "prepare") => &[Prepare],
             (_, "resume" | "unmigrate") => &[Resume],
             _ => &[Expiry, Pause, Move, Resume],
