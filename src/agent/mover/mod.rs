@@ -21,6 +21,7 @@ use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::{Logger, info};
 use tokio::{
     sync::Notify,
+    task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
@@ -112,6 +113,8 @@ pub struct Mover<P = Postgres> {
     receivers: Mutex<Vec<Terminated>>,
     /// The sessions that supervise has ended for the last promotion of this node.
     blockers: Mutex<Vec<Terminated>>,
+    /// The task that ends those sessions.
+    unblocking: Mutex<JoinSet<()>>,
     /// Counts the running moves and restarts: each holds a clone.
     at_work: Arc<()>,
 }
@@ -136,6 +139,7 @@ impl<P: LocalPostgres> Mover<P> {
             prepared: Mutex::default(),
             receivers: Mutex::default(),
             blockers: Mutex::default(),
+            unblocking: Mutex::default(),
             at_work: Arc::default(),
         }
     }

@@ -1,6 +1,6 @@
 //! Prepares this node's Postgres for a move, before clients are held.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, mem, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
@@ -10,7 +10,10 @@ use pgcm_postgres::{
 };
 use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::{info, warn};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
@@ -27,6 +30,13 @@ const SYNCHRONOUS_WITHIN: Duration = Duration::from_secs(30);
 const ALMOST_NOTHING_BYTES: u64 = 16 << 20;
 /// A CHECKPOINT before a move is repeated only if it took longer than this.
 const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
+/// Interval between two questions whether a promotion waits for the replay. Promotions rarely wait, and each question
+/// takes CPU time while clients are held.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
+/// How long after the move's time limit a promotion can still come, because the old primary was slow to stop.
+const LATE_PROMOTION: Duration = Duration::from_mins(5);
+/// [`PROMOTION_INTERVAL`] during that time. Usually no promotion comes any more.
+const LATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A server that is being restarted fails each question.
 const AFTER_ERROR: Duration = Duration::from_secs(1);
 
@@ -110,19 +120,32 @@ impl Mover<Postgres> {
         pending().await
     }
 
-    /// Ends the sessions that a promotion of this node waits for, until the node is promoted or `limit` is over. Of the
-    /// cluster managers and resource agents, only pgcm's own agent does that too.
-    pub async fn unblock_promotion(self: Arc<Self>, limit: Duration) {
-        let unblock = || self.postgres.unblock_promotion(|one| self.note_end(one, &self.blockers));
-        let until_promoted = async {
-            let Err(error) = unblock().await else { return };
-            info!(self.log, "cannot find out whether a promotion waits for a session, trying again";
-                "event" => "move.replay.blind", "error" => %chain(&error));
-            while unblock().await.is_err() {
-                sleep(AFTER_ERROR).await;
+    /// Starts a task that ends the sessions which a promotion of this node waits for. Of the cluster managers and resource
+    /// agents, only pgcm's own agent does that too.
+    ///
+    /// The cluster manager goes on with a move whose caller is killed, or has given up after `limit`. So the task runs until
+    /// the node is promoted, the next call replaces it, or `limit` and then [`LATE_PROMOTION`] are over.
+    pub fn unblock_promotion(self: &Arc<Self>, limit: Duration) {
+        let (mover, mut task) = (Arc::clone(self), JoinSet::new());
+        task.spawn(async move {
+            let _ = timeout(limit + LATE_PROMOTION, mover.until_promoted(limit)).await;
+        });
+        *self.unblocking.lock() = task;
+    }
+
+    /// Ends the sessions that a promotion waits for, and returns once this node is the primary. Looks less often after `limit`.
+    async fn until_promoted(&self, limit: Duration) {
+        let begun = Instant::now();
+        let interval = || if begun.elapsed() < limit { PROMOTION_INTERVAL } else { LATE_INTERVAL };
+        let on_end = |one: &Terminated| self.note_end(one, &self.blockers);
+        let mut has_failed = false;
+        while let Err(error) = self.postgres.unblock_promotion(interval, on_end).await {
+            if !mem::replace(&mut has_failed, true) {
+                info!(self.log, "cannot find out whether a promotion waits for a session, trying again";
+                    "event" => "move.replay.blind", "error" => %chain(&error));
             }
-        };
-        let _ = timeout(limit, until_promoted).await;
+            sleep(AFTER_ERROR).await;
+        }
     }
 
     /// The sessions that [`Self::unblock_promotion`] has ended since the last [`Self::prepare`].

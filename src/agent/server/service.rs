@@ -318,9 +318,8 @@ impl pb::agent_server::Agent for Api {
         let (body, _, _place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let promotion = part(&self.parts.promotion, "Postgres that could be promoted")?;
-        if let Some(mover) = self.parts.mover.clone() {
-            // The cluster manager goes on with the move, even if the caller is killed.
-            tokio::spawn(mover.unblock_promotion(limit));
+        if let Some(mover) = &self.parts.mover {
+            mover.unblock_promotion(limit);
         }
         let hasten = OptionFuture::from(self.parts.mover.as_ref().map(|it| it.hasten_promotion()));
         let published = async {

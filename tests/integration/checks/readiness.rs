@@ -4,13 +4,15 @@ use std::{
     collections::HashMap, net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant,
 };
 
-use pgcm::agent::checks::Checks;
+use pgcm::agent::{checks::Checks, mover::Mover};
+use pgcm_system::log::discard;
 use pgcm_testing::goal;
 use tokio::sync::watch;
 
 use super::*;
 use crate::support::{
     daemon::{Daemon, tools},
+    etcd::no_etcd,
     free_port,
     postgres::value,
 };
@@ -214,6 +216,45 @@ async fn a_series_of_short_queries_is_ended_only_if_it_keeps_the_replay_far_behi
     eventually("the replay is far behind", is_far).await;
     let far = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
     assert!(far.missing_bytes == 0 && near.ended.len() + far.ended.len() > 0, "{far:?}");
+}
+
+#[tokio::test]
+async fn a_promotion_is_unblocked_even_if_it_comes_after_the_time_limit_of_its_move() {
+    let primary = start_postgres().await;
+    let sql = connect(primary.port, "postgres").await.expect("connected");
+    sql.batch_execute("CREATE TABLE shelf ()").await.expect("made");
+    let standby = start_standby(&primary, "pg02").await;
+    let there = connect(standby.port, "postgres").await.expect("connected");
+    reconfigure(&there, &["max_standby_streaming_delay = -1", "max_standby_archive_delay = -1"])
+        .await;
+    let observer = Arc::new(observer(&standby, "127.0.0.1"));
+    let manager = manager("pg02", scene(HEALTHY, &[]));
+    let mover = Arc::new(Mover::new(
+        "pg02".to_owned(),
+        manager,
+        Arc::clone(&observer),
+        no_etcd(),
+        discard(),
+    ));
+    // Each task holds a clone.
+    let has_tasks = async |count: usize| Arc::strong_count(&mover) == 1 + count;
+    mover.unblock_promotion(Duration::ZERO);
+    mover.unblock_promotion(Duration::ZERO);
+    eventually("the second task has replaced the first", || has_tasks(1)).await;
+
+    let report = connect(standby.port, "postgres").await.expect("connected");
+    let pid = value(&report, "SELECT pg_backend_pid()").await;
+    report.batch_execute("BEGIN; SELECT FROM shelf").await.expect("begun");
+    sql.batch_execute("ALTER TABLE shelf ADD COLUMN note text").await.expect("altered");
+    let waits = async || !observer.replay_blockers().await.expect("an answer").is_empty();
+    eventually("the replay waits", waits).await;
+    report.batch_execute("SELECT pg_sleep(2)").await.expect("nobody has asked for a promotion");
+
+    there.batch_execute("SELECT pg_promote(wait => false)").await.expect("asked");
+    eventually("the task ends", || has_tasks(0)).await;
+    assert_eq!(value(&there, "SELECT pg_is_in_recovery()").await, "f");
+    let ended: Vec<_> = mover.ended_for_promotion().iter().map(|it| it.pid.to_string()).collect();
+    assert_eq!(ended, [pid]);
 }
 
 #[tokio::test]

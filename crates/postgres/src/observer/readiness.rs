@@ -18,9 +18,6 @@ use crate::{
 const ALMOST_NOTHING_BYTES: i64 = 4 << 20;
 /// Interval between two looks at the replay.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between two questions whether a promotion waits for the replay. Promotions rarely wait, and each question
-/// takes CPU time while clients are held.
-const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 /// A faster or slower answer is not measured again.
 const FAST: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(200);
@@ -165,10 +162,12 @@ impl Postgres {
         }
     }
 
-    /// Ends the sessions that the replay waits for, once somebody has asked for a promotion. Calls `on_end` for each.
-    /// Returns once the server is a primary, so the caller sets the time limit.
+    /// Ends the sessions that the replay waits for, once somebody has asked for a promotion. Looks for that every
+    /// `interval`, and calls `on_end` for each session. Returns once the server is a primary, so the caller sets the time
+    /// limit.
     pub async fn unblock_promotion(
         &self,
+        interval: impl Fn() -> Duration + Send + Sync,
         on_end: impl Fn(&Terminated) + Send + Sync,
     ) -> Result<(), PostgresError> {
         const WHAT: &str = "end the sessions that its promotion waits for";
@@ -180,7 +179,7 @@ impl Postgres {
         let mut unblocker = Unblocker::new(Patience::Shared);
         let mut session = None;
         loop {
-            sleep(if session.is_some() { POLL_INTERVAL } else { PROMOTION_INTERVAL }).await;
+            sleep(if session.is_some() { POLL_INTERVAL } else { interval() }).await;
             let Stage { is_standby, is_held_up } = self.one(WHAT, &stage).await?;
             if !is_standby {
                 return Ok(());
