@@ -46,4 +46,8 @@ end_load() {
 # With --rate, pgbench counts from when the commit was due, and logs how late it began.
 commit_log() { in_node "$load_node" sh -c 'cat /root/load/*/commits.*' < /dev/null | awk '{ print $5, $3 - $7 }'; }
 
-longest_wait() { commit_log | awk '$2 > worst { worst = $2 } END { printf "longest wait %.0f ms", worst / 1000 }'; }
+# longest_wait [FROM UNTIL]: of all commits, or of those that ended in these seconds.
+longest_wait() {
+  commit_log | awk -v from="${1:-0}" -v until="${2:-$((EPOCHSECONDS + 1))}" '
+    $1 >= from && $1 < until && $2 > worst { worst = $2 } END { printf "longest wait %.0f ms", worst / 1000 }'
+}
