@@ -54,7 +54,7 @@ async fn the_promotion_gets_past_short_queries_although_the_failover_is_killed()
     let _obstacles = slow_down(&cluster, &target).await;
     let asked = async {
         let wait = format!(
-            "cd {data}; until [ -e promote ] || [ ! -e standby.signal ]; do sleep 0.01; done"
+            "cd {data} && until [ -e promote ] || [ ! -e standby.signal ]; do sleep 0.01; done"
         );
         cluster.shell(&target, &wait).await;
     };
