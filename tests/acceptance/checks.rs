@@ -117,6 +117,32 @@ async fn what_is_wrong_with_pacemaker_is_named_with_its_remedy() {
 }
 
 #[tokio::test]
+async fn fencing_that_is_off_is_named_with_the_property_that_this_pacemaker_prefers() {
+    let cluster = Cluster::whole().await;
+    let state = cluster.shell(cluster.primary().await, "crm_mon --output-as=xml").await;
+    let found: &[(_, _, &[_])] = match state.contains("fencing-enabled=") {
+        true => &[(
+            "fencing",
+            "warn",
+            &["fencing is off", "crm_attribute --name fencing-enabled --update true"],
+        )],
+        false => &[(
+            "fencing",
+            "warn",
+            &["fencing is off", "crm_attribute --name stonith-enabled --update true"],
+        )],
+    };
+    let case = Case {
+        at: "PRIMARY",
+        provoke: "crm_attribute --name stonith-enabled --update false",
+        put_back: "crm_attribute --name stonith-enabled --update true",
+        args: &[],
+        found,
+    };
+    walk(&[case]).await;
+}
+
+#[tokio::test]
 async fn a_dc_that_plans_nothing_refuses() {
     let cluster = Cluster::whole().await;
     let primary = cluster.primary().await;

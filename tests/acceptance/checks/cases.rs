@@ -44,17 +44,6 @@ pub(super) const PACEMAKER: &[Case] = &[
     },
     Case {
         at: "PRIMARY",
-        provoke: "crm_attribute --name stonith-enabled --update false",
-        put_back: "crm_attribute --name stonith-enabled --update true",
-        args: &[],
-        found: &[(
-            "fencing",
-            "warn",
-            &["fencing is off", "crm_attribute --name stonith-enabled --update true"],
-        )],
-    },
-    Case {
-        at: "PRIMARY",
         provoke: "crm_attribute --name no-quorum-policy --update ignore",
         put_back: "crm_attribute --name no-quorum-policy --update stop",
         args: &[],
