@@ -10,11 +10,12 @@ use super::world::World;
 async fn a_view_that_the_new_version_cannot_create_is_refused_before_anything_has_changed() {
     let mut world = World::old().await;
     world.rehearses = true;
-    // Postgres 14 has removed the first, and 17 the second.
-    let source = if world.old.version < 14 {
-        "numeric_fac(1)"
-    } else {
-        "checkpoints_timed FROM pg_stat_bgwriter"
+    // Postgres 14 has removed the first, 17 the second, and 18 the third.
+    let source = match world.old.version {
+        ..14 => "numeric_fac(1)",
+        14..17 => "checkpoints_timed FROM pg_stat_bgwriter",
+        17 => "wal_write FROM pg_stat_wal",
+        version => panic!("name something here that a version after {version} has removed"),
     };
     world.old.sql("app", &format!("CREATE VIEW counts AS SELECT {source}")).await;
     // As a command that was killed leaves it.
