@@ -46,8 +46,10 @@ end_load() {
 # With --rate, pgbench counts from when the commit was due, and logs how late it began.
 commit_log() { in_node "$load_node" sh -c 'cat /root/load/*/commits.*' < /dev/null | awk '{ print $5, $3 - $7 }'; }
 
-# longest_wait [FROM UNTIL]: of all commits, or of those that ended in these seconds.
-longest_wait() {
-  commit_log | awk -v from="${1:-0}" -v until="${2:-$((EPOCHSECONDS + 1))}" '
+# longest_wait_between FROM UNTIL: of the commits that ended in these seconds.
+longest_wait_between() {
+  commit_log | awk -v from="$1" -v until="$2" '
     $1 >= from && $1 < until && $2 > worst { worst = $2 } END { printf "longest wait %.0f ms", worst / 1000 }'
 }
+
+longest_wait() { longest_wait_between 0 $((EPOCHSECONDS + 1)); }
