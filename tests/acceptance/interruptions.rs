@@ -121,6 +121,11 @@ impl Victim {
         )
     }
 
+    /// Whether etcd may store Patroni's request to switch over long after Patroni has reported that as failed.
+    fn may_delay_patroni(self) -> bool {
+        matches!(self, Self::Freeze(Part::EtcdLeader) | Self::Cut(Part::EtcdLeader | Part::Patroni))
+    }
+
     /// Whether etcd does not answer the failover for some seconds.
     fn silences_etcd(self, at: &Machines) -> bool {
         match self {
@@ -256,6 +261,9 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     tokio::time::sleep(victim.lasts().saturating_sub(struck.elapsed())).await;
     switch_on(&cluster).await;
     cluster.becomes_whole().await;
+    if has_patroni() {
+        outlast_late_switchover(&cluster).await;
+    }
     let whole = struck.elapsed();
     let seen = load.stop().await;
     println!(
@@ -280,6 +288,19 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     cluster.fails_over(&[]).await;
 }
 
+/// Waits until Patroni has no request to switch over, and the cluster is whole after that.
+async fn outlast_late_switchover(cluster: &Cluster) {
+    eventually_within(RECOVERY, "Patroni has no request to switch over", || async {
+        let read = cluster.exec("pg01", &["etcdctl", "get", "--prefix", "/service/"]).await;
+        // Each key is followed by its value. Patroni leaves an empty object in this one.
+        let request = read.stdout.lines().skip_while(|key| !key.ends_with("/failover")).nth(1);
+        let is_open = request.is_some_and(|it| it.contains("leader"));
+        if read.status == 0 && !is_open { Ok(()) } else { Err(read) }
+    })
+    .await;
+    cluster.becomes_whole().await;
+}
+
 /// Makes sure that `pgcm status` tells how the failover ended that was struck in the step `begun`.
 async fn is_in_history(
     cluster: &Cluster,
@@ -288,9 +309,19 @@ async fn is_in_history(
     begun: &str,
     may_be_unanswered: bool,
 ) {
-    let told = cluster.status().await["last_failover"].clone();
-    let outcome = told["outcome"].as_str().unwrap_or_default();
+    let mut told = cluster.status().await["last_failover"].clone();
     let history = cluster.history().await;
+    // A switchover that Patroni carries out late has an entry of its own, after that of the failover.
+    if victim.may_delay_patroni()
+        && told["holder"].as_str().is_some_and(|it| it.contains("by the cluster manager"))
+    {
+        println!("{row}: Patroni has switched over late");
+        assert_eq!(told["outcome"], "done", "{row}: {told}");
+        let changes = history.iter().map(|it| &it["change"]).filter(|it| it["kind"] == "planned");
+        let earlier = changes.filter(|it| it["started_at"] != told["started_at"]);
+        told = earlier.max_by_key(|it| it["started_at"].as_str()).unwrap().clone();
+    }
+    let outcome = told["outcome"].as_str().unwrap_or_default();
     let mut changes = history.iter().map(|it| &it["change"]);
     let change = changes.find(|it| it["started_at"] == told["started_at"]);
     let change = change.unwrap_or_else(|| panic!("{row}: {told} is not in {history:#?}"));
