@@ -9,13 +9,20 @@ from twins.cluster import Cluster
 from twins.events.catalogue import ANYWHERE, Steps, event, signal
 from twins.machines import (
     MACHINES,
+    ask,
     each,
+    eventually,
+    inspect,
     run,
 )
 
 
 def on_daemons(c: Cluster, command: Callable[[str], str]) -> None:
     def run_on(machine: str) -> None:
+        # The other event of a pair may have switched it off.
+        if inspect(machine, "{{.State.Status}}") == "exited":
+            c.start(machine)
+            eventually(f"{machine} has booted", lambda: ask(machine, "systemctl show-environment"))
         if units := c.pgcm_units(machine):
             run(machine, command(units))
 
