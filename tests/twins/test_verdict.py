@@ -63,11 +63,13 @@ class Verdicts(unittest.TestCase):
         self.assertFalse(is_announced("switchover", reads, "nothing"))
         self.assertLessEqual(len(ANNOUNCED), 3)
 
-    def test_the_hold_after_a_crash_excuses_only_the_wait_of_readers(self):
+    def test_the_hold_without_a_primary_excuses_only_the_wait_of_readers(self):
         def is_excused(name, what, clients):
             return is_announced(name, Worse(what, clients, ""), ANNOUNCED[2].words)
 
         self.assertTrue(is_excused("postgres-killed", "gap", "new reader"))
+        self.assertTrue(is_excused("promoted-by-hand", "gap", "reader"))
+        self.assertFalse(is_excused("promoted-by-hand", "gap", "writer"))
         self.assertFalse(is_excused("postgres-killed", "gap", "writer"))
         self.assertFalse(is_excused("postgres-killed", "errors", "reader"))
         self.assertFalse(is_excused("switchover", "gap", "reader"))

@@ -77,8 +77,12 @@ ANNOUNCED = (
     ),
     # In the twin, such a reader gets an error, and then reaches a standby.
     Announced(
-        "instead of getting errors, readers too",
-        lambda name, it: it.what == "gap" and "reader" in it.clients and "postgres-killed" in name,
+        "if the primary crashes or is stopped by hand, let its clients wait",
+        lambda name, it: (
+            it.what == "gap"
+            and "reader" in it.clients
+            and ("postgres-killed" in name or "promoted-by-hand" in name)
+        ),
     ),
 )
 

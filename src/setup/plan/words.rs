@@ -65,7 +65,7 @@ impl Draft {
         }
         let hold = config.proxy.hold_without_primary;
         steps.extend((!record.adopted.is_empty() && !hold.get().is_zero()).then(|| {
-            format!("after a crash of the primary, let its clients wait up to {hold} instead of getting errors, readers too")
+            format!("if the primary crashes or is stopped by hand, let its clients wait up to {hold} instead of getting errors, readers too")
         }));
         steps.extend(
             record
