@@ -5,6 +5,7 @@
 
 #[path = "../support/docker/mod.rs"]
 mod docker;
+mod firewall;
 mod interruptions;
 #[path = "../support/switch.rs"]
 mod switch;

@@ -12,7 +12,7 @@ use crate::{
         cluster::{Cluster, NODES},
         load::{Load, connect_to_database},
     },
-    interruptions::{CONNECT, CUT_OFF},
+    firewall::{CONNECT, CUT_OFF},
     rounds,
 };
 

@@ -9,8 +9,8 @@ use crate::{
         cluster::{Cluster, RECOVERY, is_debian_12, others},
         sessions::Transaction,
     },
+    firewall::{CONNECT, CUT_OFF},
     flowing_load,
-    interruptions::{CONNECT, CUT_OFF},
 };
 
 /// The goal for the time after the cut until a client that waits for an answer gets an error.

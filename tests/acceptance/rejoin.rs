@@ -5,7 +5,7 @@ use pgcm_testing::eventually;
 
 use crate::{
     docker::cluster::{Cluster, others},
-    interruptions::CONNECT,
+    firewall::CONNECT,
     rounds,
     unnoticed::{run, unnoticed},
 };

@@ -12,7 +12,7 @@ use crate::{
         sessions::Transaction,
         state::patient_checks,
     },
-    interruptions::{CONNECT, CUT_OFF},
+    firewall::{CONNECT, CUT_OFF},
     planned::move_under_load,
     rounds,
 };

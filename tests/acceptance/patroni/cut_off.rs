@@ -4,8 +4,8 @@ use pgcm_testing::eventually_within;
 
 use crate::{
     docker::cluster::{Cluster, RECOVERY},
+    firewall::{CONNECT, CUT_OFF},
     flowing_load,
-    interruptions::{CONNECT, CUT_OFF},
 };
 
 pub(super) const FROM_ETCD: &str = "for chain in INPUT OUTPUT; do for way in --dport --sport; do

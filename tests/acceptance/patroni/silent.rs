@@ -15,9 +15,8 @@ use crate::{
         cluster::{Afterwards, Cluster, NODES, RECOVERY, is_debian_12, others},
         sessions::Transaction,
     },
-    flowing_paced_load,
-    interruptions::CONNECT,
-    rounds,
+    firewall::CONNECT,
+    flowing_paced_load, rounds,
 };
 
 const PACE: Duration = Duration::from_millis(10);
