@@ -1,4 +1,5 @@
 import unittest
+from dataclasses import replace
 
 from twins import layouts, rounds
 from twins.verdict import ANNOUNCED, Outcome, Seen, Worse, compare, confirmed, is_announced
@@ -47,6 +48,21 @@ class Verdicts(unittest.TestCase):
     def test_a_longer_wait_counts_beyond_the_slack(self):
         self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18)), [])
         self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18.1)), ["gap"])
+
+    def test_a_reader_that_reconnects_may_meet_the_dead_server_that_new_readers_met(self):
+        def with_a_wait_of(gap_s, new_reader, errors=1):
+            twin, own = (
+                Outcome(1, 0, [Seen("reader", "A", errors, gap_s=it), new_reader])
+                for it in (0.3, gap_s)
+            )
+            return worse(twin, own)
+
+        refused = Seen("new reader", "A", errors=3, gap_s=3.7)
+        self.assertEqual(with_a_wait_of(3.5, refused), [])
+        self.assertEqual(with_a_wait_of(3.5, refused, errors=0), ["gap"])
+        self.assertEqual(with_a_wait_of(3.5, replace(refused, route="B")), ["gap"])
+        self.assertEqual(with_a_wait_of(3.5, replace(refused, errors=0)), ["gap"])
+        self.assertEqual(with_a_wait_of(10, replace(refused, gap_s=15)), ["gap"])
 
     def test_readers_on_the_primary_and_failed_tasks_count(self):
         own = outcome(failed=["a task"], reads=10, reads_of_primary=9)

@@ -13,6 +13,8 @@ GAP_SLACK_SHARE = 0.5
 READS_SLACK = 0.25
 #: These kinds of clients are connected only now and then.
 BRIEF = ("login", "new reader")
+#: HAProxy tries a server that refuses connections for 3 s. Then the client tries again.
+RETRIES_S = 4
 #: A moving address strands whichever of these has a statement on its way, so they count together.
 BUSY = ("writer", "login")
 
@@ -101,14 +103,29 @@ def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
             sum(it.hangs for it in side.clients if it.route == group[1] and it.kind in BUSY)
             for side in (twin, own)
         )
-        for what, words in differences(before, after, is_hit and group[0] in BRIEF):
+        was_lucky = is_hit and group[0] in BRIEF
+        for what, words in differences(before, after, was_lucky, usual_gap_s(twin, *group)):
             if what != "hangs" or group[0] not in BUSY or hang > hung:
                 found.append(Worse(what, group[0], f"{group[0]} by {group[1]}: {words}"))
     return found
 
 
+def usual_gap_s(twin: Outcome, kind: str, route: str) -> float:
+    """Returns how long such a client can wait without pgcm.
+
+    It is chance whether a load balancer sends a reader that reconnects to a dead server first.
+    If it has sent the twin's new readers there, any such reader could have waited as they did.
+    """
+    clients = [it for it in twin.clients if it.route == route]
+    gaps_s = [it.gap_s for it in clients if it.kind == kind]
+    failed = [it for it in clients if it.errors]
+    if kind == "reader" and any(it.kind == kind for it in failed):
+        gaps_s += [min(it.gap_s, RETRIES_S) for it in failed if it.kind == "new reader"]
+    return max(gaps_s)
+
+
 def differences(
-    before: list[Seen], after: list[Seen], was_lucky: bool
+    before: list[Seen], after: list[Seen], was_lucky: bool, waited_s: float
 ) -> Iterator[tuple[str, str]]:
     """`was_lucky`: these clients of the twin can have missed an error that others got."""
     hung, hang = (sum(it.hangs for it in side) for side in (before, after))
@@ -122,7 +139,7 @@ def differences(
     if has > (2 * had + len(before) if had or was_lucky else 0):
         example = next(it.first_error for it in after if it.errors)
         yield "errors", f"{has} errors instead of {had}, such as: {example}"
-    waited_s, waits_s = (max(it.gap_s for it in side) for side in (before, after))
+    waits_s = max(it.gap_s for it in after)
     if waits_s > waited_s * (1 + GAP_SLACK_SHARE) + GAP_SLACK_S:
         yield "gap", f"{waits_s} s without success instead of {waited_s} s"
     old, new = (
