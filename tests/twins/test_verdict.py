@@ -89,6 +89,8 @@ class Verdicts(unittest.TestCase):
         self.assertFalse(is_excused("postgres-killed", "gap", "writer"))
         self.assertFalse(is_excused("postgres-killed", "errors", "reader"))
         self.assertFalse(is_excused("switchover", "gap", "reader"))
+        self.assertFalse(is_excused("standby-postgres-killed", "gap", "reader"))
+        self.assertTrue(is_excused("etcd-killed+postgres-killed", "gap", "reader"))
 
 
 class Plans(unittest.TestCase):

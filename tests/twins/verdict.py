@@ -17,6 +17,8 @@ BRIEF = ("login", "new reader")
 RETRIES_S = 4
 #: A moving address strands whichever of these has a statement on its way, so they count together.
 BUSY = ("writer", "login")
+#: In these events the primary's Postgres crashes, or is stopped by hand.
+STOP_THE_PRIMARY = ("postgres-killed", "promoted-by-hand")
 
 
 @dataclass(frozen=True)
@@ -79,11 +81,12 @@ ANNOUNCED = (
     ),
     # In the twin, such a reader gets an error, and then reaches a standby.
     Announced(
-        "if the primary crashes or is stopped by hand, let its clients wait",
+        "if the primary crashes or is stopped by hand, let its clients wait up to 50s "
+        "instead of getting errors, readers too",
         lambda name, it: (
             it.what == "gap"
             and "reader" in it.clients
-            and ("postgres-killed" in name or "promoted-by-hand" in name)
+            and any(event in STOP_THE_PRIMARY for event in name.split("+"))
         ),
     ),
 )
