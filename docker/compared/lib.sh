@@ -55,7 +55,7 @@ patroni_restart='
   done
   '$patroni_switchover
 
-# Stops Postgres, and removes pgcm's resource and its settings. Sets $floating_ip to an address that is free.
+# Stops Postgres, and removes pgcm's resource and its settings. Sets $floating_ip to a free address, unless it is set.
 remove_pgcm() {
   local address node
   on pg01 crm_resource --resource msPostgresql --meta --set-parameter target-role --parameter-value Stopped
@@ -65,7 +65,7 @@ remove_pgcm() {
     on "$node" sh -c 'cd /var/lib/postgresql/17/main && rm -rf pgcm* pg_replslot/pgcm_*'
   done
   address=$(on pg02 getent hosts pg01 | cut -d ' ' -f 1)
-  floating_ip=${address%.*}.$((${address##*.} + 10))
+  floating_ip=${floating_ip:-${address%.*}.$((${address##*.} + 10))}
 }
 
 # Starts Postgres with another resource agent. Reads the resource `pgsql` from stdin, as crmsh writes it, and adds what
