@@ -153,8 +153,8 @@ def play(cluster: Cluster, round_: Round) -> Outcome:
     # HAProxy needs some checks until a node that has returned gets readers.
     for place in cluster.layout.readers.values():
         eventually(f"{place} leads to each standby", partial(reaches_standbys, cluster, place))
-    if {"postgres-killed", "pod-postgres-killed"} & set(round_.events):
-        cluster.layout.manager.until_it_looks(cluster.primary)
+    for name in round_.events:
+        EVENTS[name].prepare(cluster)
     clients = Clients(cluster, round_.has_transfers)
     try:
         time.sleep(2)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from twins.cluster import Cluster
 
 Steps = Iterator[None]
+Preparation = Callable[[Cluster], None]
 PODS = ("pods",)
 ANYWHERE = ("machines", "pods")
 #: How long a program stays frozen, or a resource used up.
@@ -33,19 +34,28 @@ class Event:
     #: It concerns only pgcm, so the twin does not play it.
     is_of_pgcm: bool
     platforms: tuple[str, ...]
+    #: Runs before the clients start, so that its duration does not decide what the event meets.
+    prepare: Preparation
 
 
 EVENTS: dict[str, Event] = {}
 
 
 def event(
-    may_lose: bool = False, is_of_pgcm: bool = False, on: tuple[str, ...] = ("machines",)
+    may_lose: bool = False,
+    is_of_pgcm: bool = False,
+    on: tuple[str, ...] = ("machines",),
+    prepare: Preparation = lambda _: None,
 ) -> Callable[[Callable[[Cluster], Steps]], None]:
     def add(steps: Callable[[Cluster], Steps]) -> None:
         name = steps.__name__.replace("_", "-")
-        EVENTS[name] = Event(name, contextmanager(steps), may_lose, is_of_pgcm, on)
+        EVENTS[name] = Event(name, contextmanager(steps), may_lose, is_of_pgcm, on, prepare)
 
     return add
+
+
+def until_manager_looks(c: Cluster) -> None:
+    c.layout.manager.until_it_looks(c.primary)
 
 
 def signal(unit: str, name: str) -> str:

@@ -6,7 +6,15 @@ import os
 import time
 
 from twins.cluster import Cluster
-from twins.events.catalogue import ANYWHERE, POSTGRES, SHORT_S, Steps, event, signal
+from twins.events.catalogue import (
+    ANYWHERE,
+    POSTGRES,
+    SHORT_S,
+    Steps,
+    event,
+    signal,
+    until_manager_looks,
+)
 from twins.machines import (
     MACHINES,
     NODES,
@@ -19,7 +27,7 @@ from twins.machines import (
 )
 
 
-@event(may_lose=True)
+@event(may_lose=True, prepare=until_manager_looks)
 def postgres_killed(c: Cluster) -> Steps:
     run(c.primary, POSTGRES + "kill -KILL $postmaster")
     yield

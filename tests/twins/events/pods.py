@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from twins.cluster import Cluster
-from twins.events.catalogue import PODS, SHORT_S, Steps, event
+from twins.events.catalogue import PODS, SHORT_S, Steps, event, until_manager_looks
 from twins.layouts import LAYOUTS
 from twins.machines import NODES, STATEFULSET, run, sql
 
@@ -60,7 +60,7 @@ def pod_cut_off(c: Cluster) -> Steps:
     on_node(f"pod mend {c.primary}")
 
 
-@event(may_lose=True, on=PODS)
+@event(may_lose=True, on=PODS, prepare=until_manager_looks)
 def pod_postgres_killed(c: Cluster) -> Steps:
     on_node(f"pod signal {c.primary} KILL postmaster")
     yield
