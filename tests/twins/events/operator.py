@@ -37,17 +37,19 @@ def planned_move(c: Cluster) -> Steps:
     yield
 
 
-@event()
-def restarted_by_hand(c: Cluster) -> Steps:
+def pause_manager(c: Cluster) -> None:
     c.layout.manager.pause(c.third, True)
+
+
+@event(prepare=pause_manager)
+def restarted_by_hand(c: Cluster) -> Steps:
     run(c.primary, POSTGRES + "$pg_ctl restart --log /tmp/by-hand.log")
     yield
     c.layout.manager.pause(c.third, False)
 
 
-@event()
+@event(prepare=pause_manager)
 def promoted_by_hand(c: Cluster) -> Steps:
-    c.layout.manager.pause(c.third, True)
     run(c.primary, POSTGRES + "$pg_ctl stop")
     run(c.standby, POSTGRES + "$pg_ctl promote")
     time.sleep(3)
