@@ -89,11 +89,15 @@ class Cluster:
         script = "for it in pgcm-supervise pgcm-proxy; do ! systemctl -q is-enabled $it || echo $it"
         return " ".join(run(machine, f"{script}; done").split())
 
-    def start(self, machine: str) -> None:
+    def switch_on(self, machine: str) -> None:
         if inspect(machine, "{{.State.Status}}") == "exited":
             if self.layout.manager.heart == "corosync":
                 time.sleep(BOOT_S)
             docker("start", container(machine))
+            eventually(f"{machine} has booted", lambda: ask(machine, "systemctl show-environment"))
+
+    def start(self, machine: str) -> None:
+        self.switch_on(machine)
         if machine in NODES:
             units = " ".join((*self.layout.units, self.layout.manager.unit))
             units += f" {self.layout.store.unit}" * self.has_store

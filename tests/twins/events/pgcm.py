@@ -7,22 +7,13 @@ from collections.abc import Callable
 
 from twins.cluster import Cluster
 from twins.events.catalogue import ANYWHERE, Steps, event, signal
-from twins.machines import (
-    MACHINES,
-    ask,
-    each,
-    eventually,
-    inspect,
-    run,
-)
+from twins.machines import MACHINES, each, run
 
 
 def on_daemons(c: Cluster, command: Callable[[str], str]) -> None:
     def run_on(machine: str) -> None:
         # The other event of a pair may have switched it off.
-        if inspect(machine, "{{.State.Status}}") == "exited":
-            c.start(machine)
-            eventually(f"{machine} has booted", lambda: ask(machine, "systemctl show-environment"))
+        c.switch_on(machine)
         if units := c.pgcm_units(machine):
             run(machine, command(units))
 
