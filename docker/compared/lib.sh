@@ -55,17 +55,16 @@ patroni_restart='
   done
   '$patroni_switchover
 
-# Stops Postgres, and removes pgcm's resource and its settings. Sets $floating_ip to a free address, unless it is set.
+# Stops Postgres, and removes pgcm's resource and its settings. Sets $floating_ip to a free address.
 remove_pgcm() {
-  local address node
+  local node
   on pg01 crm_resource --resource msPostgresql --meta --set-parameter target-role --parameter-value Stopped
   on pg01 crm_resource --wait --timeout 90
   on pg01 cibadmin --delete --scope resources --xml-text '<clone id="msPostgresql"/>'
   for node in pg01 pg02 pg03; do
     on "$node" sh -c 'cd /var/lib/postgresql/17/main && rm -rf pgcm* pg_replslot/pgcm_*'
   done
-  address=$(on pg02 getent hosts pg01 | cut -d ' ' -f 1)
-  floating_ip=${floating_ip:-${address%.*}.$((${address##*.} + 10))}
+  floating_ip=$(. docker/lib/nodes.sh && network=$PGCM_CLUSTER floating_address)
 }
 
 # Starts Postgres with another resource agent. Reads the resource `pgsql` from stdin, as crmsh writes it, and adds what
