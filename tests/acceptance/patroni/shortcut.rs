@@ -9,6 +9,11 @@ use crate::{
     planned::move_under_load,
 };
 
+/// What supervise logs when it has pointed its standby at the new primary.
+const POINTED: &str = "patroni.follow.done";
+/// What Patroni logs after it has slept through an election.
+const AWOKE: &str = "following a different leader";
+
 /// `synchronous_mode_strict` becomes `expected`, and pgcm's note is there only with it.
 async fn is_strict(cluster: &Cluster, expected: bool) {
     let strict = async || {
@@ -61,27 +66,45 @@ async fn clients_continue_if_the_other_standby_never_follows() {
     is_strict(&cluster, false).await;
 }
 
-#[tokio::test]
-async fn the_other_standby_follows_while_its_patroni_sleeps_and_nothing_of_that_stays() {
+/// Moves the primary with patronictl. Returns what the other standby did until its Patroni followed, in that order.
+async fn steps_of_the_other_standby() -> Vec<String> {
     let cluster = Cluster::whole().await;
-    let other = &Roles::of(&cluster.status().await).unwrap().other;
+    let Roles { sync, other, .. } = &Roles::of(&cluster.status().await).unwrap();
     let begun = cluster.shell(other, "date +@%s").await;
     let load = Load::start(&cluster, CLIENTS).await;
-    cluster.shell(other, "patronictl switchover --force | grep Successfully").await;
+    // Newer versions of Patroni sleep only if the request names a candidate.
+    let request = format!("patronictl switchover --force --candidate {sync} | grep Successfully");
+    cluster.shell(other, &request).await;
     load.flows().await;
     let seen = load.stop_and_print("moved by patronictl").await;
     assert_eq!((seen.errors.len(), seen.lost(&cluster).await), (0, 0), "{seen}");
 
-    let order = format!(
-        "journalctl --since {} | grep -oE 'patroni.follow.done|following a different leader' | uniq | paste -sd,",
+    let steps = format!(
+        "journalctl --since {} | grep -oE '{POINTED}|{AWOKE}|following a leader .{sync}' | uniq",
         begun.trim()
     );
-    let order = async || cluster.shell(other, &order).await.trim().to_owned();
-    let expected = "patroni.follow.done,following a different leader";
-    eventually("supervise was first", async || equal(order().await, expected.to_owned())).await;
+    let steps = eventually("Patroni follows the new primary", async || {
+        let steps = cluster.shell(other, &steps).await;
+        let before = steps.split_once("following a leader").map(|it| it.0.to_owned());
+        before.ok_or(steps)
+    })
+    .await;
     let left = "! grep primary_conninfo /var/lib/postgresql/*/main/postgresql.auto.conf && [ $(wc -l < ~postgres/pgpass) = 1 ]";
     cluster.shell(other, left).await;
     is_strict(&cluster, false).await;
+    steps.lines().map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn the_other_standby_follows_while_its_patroni_sleeps_and_nothing_of_that_stays() {
+    // If the candidate has the leader key before that Patroni looks, it misses the election and does not sleep.
+    for _ in 0..4 {
+        let steps = steps_of_the_other_standby().await;
+        if steps.iter().any(|it| it == AWOKE) {
+            return assert_eq!(steps, [POINTED, AWOKE]);
+        }
+    }
+    panic!("Patroni has slept in none of the moves");
 }
 
 #[tokio::test]
