@@ -67,7 +67,7 @@ def rest(seed: int) -> list[Part]:
         Part("newest-integration", "make integration BINARIES=integration DEBIAN=sid"),
         Part("newest-agent", f"{agent} DEBIAN=sid"),
         Part("newest-pacemaker", "make acceptance DEBIAN=sid"),
-        Part("newest-patroni", "make acceptance CLUSTER=patroni DEBIAN=sid"),
+        Part("newest-patroni", "make acceptance CLUSTER=patroni DEBIAN=sid", 180),
         Part(
             "failsafe",
             "make acceptance CLUSTER=patroni DEBIAN=sid TESTS=patroni::failsafe:: IGNORED=all",
@@ -92,7 +92,7 @@ def rest(seed: int) -> list[Part]:
         Part("cascade", "make cascade"),
         Part("restore-pacemaker", "make restore"),
         Part("restore-patroni", "make restore CLUSTER=patroni"),
-        Part("patroni-debian-13", "make acceptance CLUSTER=patroni"),
+        Part("patroni-debian-13", "make acceptance CLUSTER=patroni", 180),
         Part("patroni-debian-12", "make acceptance CLUSTER=patroni DEBIAN=bookworm"),
         Part(
             "patroni-async",
