@@ -94,7 +94,6 @@ class Cluster:
             if self.layout.manager.heart == "corosync":
                 time.sleep(BOOT_S)
             docker("start", container(machine))
-            eventually(f"{machine} has booted", lambda: ask(machine, "systemctl show-environment"))
 
     def start(self, machine: str) -> None:
         self.switch_on(machine)

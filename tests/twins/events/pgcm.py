@@ -7,13 +7,17 @@ from collections.abc import Callable
 
 from twins.cluster import Cluster
 from twins.events.catalogue import ANYWHERE, Steps, event, signal
-from twins.machines import MACHINES, each, run
+from twins.machines import MACHINES, ask, each, eventually, run
 
 
 def on_daemons(c: Cluster, command: Callable[[str], str]) -> None:
-    def run_on(machine: str) -> None:
+    def has_booted(machine: str) -> bool:
         # The other event of a pair may have switched it off.
         c.switch_on(machine)
+        return bool(ask(machine, "systemctl show-environment"))
+
+    def run_on(machine: str) -> None:
+        eventually(f"{machine} has booted", lambda: has_booted(machine))
         if units := c.pgcm_units(machine):
             run(machine, command(units))
 
