@@ -6,7 +6,7 @@
 #   demo        the least that the playground with Pacemaker needs, so that the first demo begins sooner
 #   plain       machines on which start-cluster.sh does what docs/guides/set-up-pacemaker.md says (--plain)
 #   playground  machines that get the files of docker/seeds, with Pacemaker or Patroni
-#   newest      the playground on Debian sid, with the newest Postgres
+#   newest      the playground on Debian sid, with the newest Postgres and Patroni
 #
 # Each step takes ten seconds where Docker uses fuse-overlayfs, even one that only sets a variable. So there are few.
 ARG BASE
@@ -98,5 +98,9 @@ RUN mirror=$(grep -rhoE 'https?://[^ ]+' /etc/apt/sources.list /etc/apt/sources.
       "libpq5=$(apt-cache show --no-all-versions postgresql-19 | sed -n 's/^Version: //p')" \
  && apt-get clean \
  && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d
+
+COPY patroni/ /tmp/patroni/
+
+RUN cd /usr/lib/python3/dist-packages && rm -r patroni* && mv /tmp/patroni/* . && python3 -m compileall -q patroni
 
 COPY newest/ /

@@ -54,8 +54,16 @@ need_image() {
   if [ "$kind" = plain ]; then target=plain image=pgcm-plain:$debian; fi
   cp -r "$root/docker/image" "$context"
   manual_packages > "$context/packages"
+  [ "$target" != newest ] || copy_newest_patroni "$context/patroni"
   build_image "$image" "$context" --target "$target"
 }
+
+# copy_newest_patroni DIRECTORY: from PyPI, because even sid gets a new major version late.
+copy_newest_patroni() (
+  need_python_tools "$root/target/patroni" "$root/docker/image/patroni.txt"
+  mkdir "$1"
+  cp -r "$root"/target/patroni/lib/python*/site-packages/patroni* "$1"
+)
 
 # build_image NAME DIRECTORY OPTION…: builds it on $base, or else on a minimal Debian.
 build_image() {
