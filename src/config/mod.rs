@@ -331,7 +331,8 @@ section! {
         "lock-lease" lock_lease: Span = secs(10),
         /// Maximum time for the CHECKPOINT on the primary and the target, before clients are paused.
         ///
-        /// Up to half of it, and at most 30 s, is for waiting until the target may take over.
+        /// Up to half of it is for waiting until the target may take over. That wait ends after 30 s unless Postgres calls the
+        /// target synchronous by then.
         "prepare-timeout" prepare_timeout: Span = secs(60),
         /// How long the target may read the primary's hot pages before clients are paused. That needs the extensions
         /// `pg_buffercache` and `pg_prewarm`. Zero: it reads none.

@@ -295,6 +295,17 @@ async fn a_target_that_does_not_become_synchronous_leaves_time_for_the_checkpoin
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_longer_limit_is_for_a_target_that_only_lacks_the_consent_of_the_manager() {
+    let (scene, mover) = alone();
+    scene.set(|world| world.crm_mon.1 = HEALTHY.replace("HS:async", "HS:potential"));
+    for (sync_state, words) in [("potential", "within 30s"), ("sync", "within 40s")] {
+        scene.set(|world| world.facts.standbys = vec![standby("pg03", sync_state)]);
+        let error = mover.synchronize("pg03", Duration::from_secs(80)).await.expect_err(words);
+        assert!(error.to_string().says(words), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_asynchronous_target_first_receives_almost_everything() {
     let (scene, mover) = alone();
     let ours = include_str!("../data/crm_mon/healthy/pgcm-trixie.xml");

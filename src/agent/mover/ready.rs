@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The longest wait for the target to become synchronous. The resource agent needs one or two monitors for that.
+/// The longest wait for Postgres to call the target synchronous. The resource agent needs one or two monitors for that.
 const SYNCHRONOUS_WITHIN: Duration = Duration::from_secs(30);
 /// An asynchronous standby with less WAL to replay is ready. During the shutdown of the primary clients wait for the
 /// rest.
@@ -232,8 +232,7 @@ impl<P: LocalPostgres> Mover<P> {
         target: &str,
         limit: Duration,
     ) -> Result<Option<MoveRequest>, MoveError> {
-        let within = SYNCHRONOUS_WITHIN.min(limit / 2);
-        let poller = Poller::new(within, POLL_INTERVAL);
+        let (begun, within) = (Instant::now(), SYNCHRONOUS_WITHIN.min(limit / 2));
         let mut asked = None;
         loop {
             let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());
@@ -242,6 +241,10 @@ impl<P: LocalPostgres> Mover<P> {
             let is_potential = seen.member(target).is_some_and(|member| member.is_potential);
             let is_unproven = !self.manager.capabilities().proves_target
                 && seen.member(target).is_some_and(|member| member.is_asynchronous);
+            let chosen = candidate::choose(&seen, &self.node, &facts.standbys, Some(target));
+            // Patroni 5 makes two checkpoints before it allows the promotion of its first synchronous standby.
+            let is_admitting = chosen.as_ref().is_ok_and(|it| it.is_synchronous());
+            let within = if is_admitting { limit / 2 } else { within };
             let not_synchronous =
                 |awaited| MoveError::NotSynchronous { node: target.to_owned(), within, awaited };
             let was_asked = asked.is_some();
@@ -254,7 +257,7 @@ impl<P: LocalPostgres> Mover<P> {
                 let answer = self.moves()?.request_synchronous(request, &facts.standbys).await;
                 answer.map_err(MoveError::Manager)
             };
-            let late = match candidate::choose(&seen, &self.node, &facts.standbys, Some(target)) {
+            let late = match chosen {
                 Ok(standby) if is_far_behind(standby) => MoveError::Behind {
                     node: target.to_owned(),
                     missing_bytes: standby.replay_lag_bytes,
@@ -284,7 +287,7 @@ impl<P: LocalPostgres> Mover<P> {
                 Err(why) => return Err(MoveError::NoTarget(why)),
             };
             self.may_be_synchronous(asked.as_ref())?;
-            if !poller.again().await {
+            if !Poller::until(begun + within, POLL_INTERVAL).again().await {
                 return Err(late);
             }
         }
