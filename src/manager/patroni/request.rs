@@ -156,16 +156,12 @@ pub(super) fn outcome(answer: Result<String, PatroniError>) -> Option<Result<(),
         return never_sent.then(|| Err(chain(&error).to_string()));
     };
     let why = match (*status, answer.as_str()) {
-        // The second one also comes if the store has the request, but its answer was lost.
-        (StatusCode::SERVICE_UNAVAILABLE, text)
-            if text.contains("status unknown") || text.contains("failed to write") =>
-        {
-            return None;
-        }
-        (StatusCode::SERVICE_UNAVAILABLE, text) => format!(
+        (StatusCode::SERVICE_UNAVAILABLE, text) if text.contains("Switchover failed") => format!(
             "it tried and gave up, and did not demote the primary ({}); the reason is in the log of Patroni there",
             one_line(text)
         ),
+        // The move may take long, or the store may have the request although its answer was lost.
+        (StatusCode::SERVICE_UNAVAILABLE, _) => return None,
         (_, text) if text.contains("sync_standby") => {
             "it is not the synchronous standby; look at: patronictl list".to_owned()
         }
