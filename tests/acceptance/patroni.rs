@@ -4,6 +4,7 @@ mod asynchronous;
 mod cut_off;
 mod failsafe;
 mod hook;
+mod newest;
 mod prepared;
 mod remote;
 mod shortcut;
@@ -204,6 +205,13 @@ async fn failovers(cluster: &Cluster, what: &str) -> Duration {
 /// The script that changes Patroni's dynamic configuration. It also wakes the member on its machine.
 fn patch(change: &Value) -> String {
     format!("curl -sSf -X PATCH localhost:8008/config -d '{change}'")
+}
+
+/// The numbers in the version of Patroni.
+async fn version(cluster: &Cluster) -> Vec<u32> {
+    let said =
+        cluster.shell("pg01", "curl -sS localhost:8008/patroni | jq -r .patroni.version").await;
+    said.trim().split('.').map(|it| it.parse().unwrap()).collect()
 }
 
 /// Waits until every member uses `value` for the setting at `pointer`.

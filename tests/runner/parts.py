@@ -114,6 +114,7 @@ def rest(seed: int) -> list[Part]:
         Part("applications-patroni", "make applications CLUSTER=patroni"),
         Part("rollout-pacemaker", "make rollout WHAT='kills moves'"),
         Part("rollout-patroni", "make rollout WHAT='kills moves' CLUSTER=patroni"),
+        Part("newest-rollout", "make rollout WHAT=roles CLUSTER=patroni DEBIAN=sid"),
         Part("rollout-machines-pacemaker", "make rollout WHAT=machines"),
         Part("rollout-machines-patroni", "make rollout WHAT=machines CLUSTER=patroni"),
         Part("upgrade-pacemaker", "make upgrade WHAT='drivers again maintenance faults'"),

@@ -2,10 +2,13 @@
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::manager::patroni::values::{if_readable, integer, is_on, is_true, word};
+use crate::manager::patroni::{
+    roles::Role,
+    values::{if_readable, integer, is_on, is_true, word},
+};
 
 /// Where Patroni keeps a copy of its dynamic configuration. It begins with that if its store has none.
 pub(super) const CACHE: &str = "patroni.dynamic.json";
@@ -31,6 +34,11 @@ pub struct Cluster {
 pub(super) const NEVER_DUE: &str = "2999-01-01T00:00:00+00:00";
 
 impl Cluster {
+    /// The member that holds the leader lock.
+    pub(super) fn leader(&self) -> Option<&Member> {
+        self.members.iter().find(|it| it.role == "leader")
+    }
+
     /// Whether the scheduled switchover is pgcm's own, from a withdrawal that has not ended.
     pub(super) fn has_withdrawn_request(&self) -> bool {
         self.scheduled_switchover.as_ref().is_some_and(|it| it["at"] == NEVER_DUE)
@@ -41,6 +49,7 @@ impl Cluster {
 pub struct Member {
     pub name: String,
     /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
+    #[serde(deserialize_with = "role")]
     pub role: String,
     /// `running` and `streaming` are good; others are `starting`, `stopped`, `crashed`, …
     #[serde(default, deserialize_with = "if_readable")]
@@ -59,6 +68,9 @@ pub struct Member {
     pub lag: Value,
     #[serde(default, deserialize_with = "if_readable")]
     pub tags: Tags,
+    /// Its data centre, in Patroni 5. Empty if it has named none.
+    #[serde(default, deserialize_with = "if_readable")]
+    pub site: String,
     /// Absent, or anything else if a restart would change settings.
     #[serde(default)]
     pub pending_restart: Value,
@@ -67,8 +79,14 @@ pub struct Member {
     pub scheduled_restart: Value,
 }
 
+/// Patroni 5 calls the holder of the leader lock `promoted` until it has noticed that Postgres accepts writes.
+fn role<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    String::deserialize(from).map(|it| if it == "promoted" { "leader".to_owned() } else { it })
+}
+
 impl Member {
-    /// Whether commits wait for this standby, alone or as part of a quorum.
+    /// Whether commits wait for this standby, alone or as part of a quorum. In strict mode, Patroni 5 also keeps one that is
+    /// not connected.
     pub(super) fn is_synchronous(&self) -> bool {
         matches!(self.role.as_str(), "sync_standby" | "quorum_standby")
     }
@@ -93,8 +111,8 @@ pub struct Tags {
 }
 
 impl Tags {
-    /// Whether Patroni may make this member synchronous.
-    pub fn allow_synchronous(&self) -> bool {
+    /// Whether they let Patroni make this member synchronous.
+    fn allow_synchronous(&self) -> bool {
         allows(&self.nosync, &self.sync_priority) && !self.forbid_streaming()
     }
 
@@ -132,6 +150,8 @@ pub struct Own {
     pub patroni: Value,
     /// Has the `replayed_location` of a standby.
     pub xlog: Value,
+    /// The rows of `pg_stat_replication`.
+    pub replication: Value,
     /// Nobody has the leader lock, or the store has not answered.
     #[serde(deserialize_with = "if_readable")]
     pub cluster_unlocked: bool,
@@ -149,6 +169,26 @@ pub struct Own {
 }
 
 impl Own {
+    /// The numbers in the version of its Patroni. Empty if that is unknown.
+    pub(super) fn version(&self) -> Vec<u32> {
+        let version = self.patroni["version"].as_str().unwrap_or_default();
+        version.split('.').map_while(|it| it.parse().ok()).collect()
+    }
+
+    /// Whether a new leader can end the two seconds for which this Patroni sleeps in an election.
+    pub(super) fn can_be_woken(&self) -> bool {
+        self.version().first().is_some_and(|major| *major >= 5)
+    }
+
+    /// Whether the standby `name` is connected to this primary and confirms its commits.
+    pub(super) fn is_confirmed_by(&self, name: &str) -> bool {
+        self.replication.as_array().into_iter().flatten().any(|it| {
+            it["application_name"] == name
+                && it["state"] == "streaming"
+                && matches!(it["sync_state"].as_str(), Some("sync" | "quorum"))
+        })
+    }
+
     /// Whether this leader may be stepping down because its store does not answer. It gives up after `retry_timeout`, or a
     /// moment earlier.
     pub fn may_lack_store(&self, dynamic: &Dynamic, now_unix_s: u64) -> bool {
@@ -169,6 +209,7 @@ pub struct Dynamic {
     pub synchronous_mode_strict: Value,
     pub failsafe_mode: Value,
     pub synchronous_node_count: Value,
+    pub synchronous_cross_site: Value,
     pub pause: Value,
     pub ttl: Value,
     pub loop_wait: Value,
@@ -176,6 +217,7 @@ pub struct Dynamic {
     pub primary_stop_timeout: Value,
     pub master_stop_timeout: Value,
     pub maximum_lag_on_failover: Value,
+    pub primary_race_backoff: Value,
     pub ignore_slots: Value,
     /// Settings of Postgres, among others.
     pub postgresql: Value,
@@ -245,9 +287,9 @@ impl Dynamic {
         }
     }
 
-    /// The operator's own `synchronous_standby_names`. One in a member's own file is not visible.
+    /// The operator's own `synchronous_standby_names` for a primary. One in a member's own file is not visible.
     pub(super) fn own_names(&self) -> &Value {
-        &self.postgresql["parameters"]["synchronous_standby_names"]
+        Role::Primary.parameter(&[&self.postgresql], "synchronous_standby_names")
     }
 
     /// Whether the operator has switched `synchronous_mode` on. During a move it may be on in any case.
@@ -256,12 +298,37 @@ impl Dynamic {
     }
 
     pub(super) fn is_synchronous(&self) -> bool {
-        is_on(&self.synchronous_mode) || word(&self.synchronous_mode) == "quorum"
+        is_on(&self.synchronous_mode) || self.is_quorum()
+    }
+
+    pub(super) fn is_quorum(&self) -> bool {
+        word(&self.synchronous_mode) == "quorum"
+    }
+
+    /// Whether Patroni may make `standby` synchronous while `primary` leads.
+    pub(super) fn may_choose(&self, standby: &Member, primary: Option<&Member>) -> bool {
+        self.accepts_site(standby, primary) && standby.tags.allow_synchronous()
+    }
+
+    /// The same as far as `synchronous_cross_site` is concerned.
+    pub(super) fn accepts_site(&self, standby: &Member, primary: Option<&Member>) -> bool {
+        let site = primary.map(|it| &it.site).filter(|it| !it.is_empty());
+        site.is_none_or(|site| match &*word(&self.synchronous_cross_site) {
+            "local_only" => standby.site == *site,
+            "remote_only" => !standby.site.is_empty() && standby.site != *site,
+            "prefer_local" | "prefer_remote" => !standby.site.is_empty(),
+            _ => true,
+        })
     }
 
     /// In bytes.
     pub(super) fn lag_limit(&self) -> u64 {
         integer(&self.maximum_lag_on_failover).map_or(1 << 20, |it| it.try_into().unwrap_or(0))
+    }
+
+    /// Whether standbys put off an election, unless a request names its candidate.
+    pub(super) fn defers_elections(&self) -> bool {
+        integer(&self.primary_race_backoff).is_some_and(|it| it > 0)
     }
 
     pub(super) fn is_strict(&self) -> bool {
@@ -279,7 +346,7 @@ impl Dynamic {
 
     /// Whether commits wait until a standby has replayed them, and not only until it has stored them.
     pub(super) fn waits_for_replay(&self) -> bool {
-        word(&self.postgresql["parameters"]["synchronous_commit"]) == "remote_apply"
+        word(Role::Primary.parameter(&[&self.postgresql], "synchronous_commit")) == "remote_apply"
     }
 
     /// `ttl`, `loop_wait` and `retry_timeout`.

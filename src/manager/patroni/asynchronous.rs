@@ -19,7 +19,7 @@ use crate::manager::{
         answers::{Cluster, Dynamic},
         api::{BRIEF, PatroniError},
         members::leaders,
-        mode_change::{replaces_own_names, restored, switched_on},
+        mode_change::{is_overdue, replaces_own_names, restored, switched_on, why_overdue},
         redundancy::INTERVAL,
         undo::is_needed,
         values::is_true,
@@ -61,8 +61,10 @@ impl PatroniManager {
             None => self.own_standbys(&now).await?,
         };
         // The operator's names can include servers that Patroni never makes synchronous, such as Barman.
-        let capable =
-            cluster.members.iter().filter(|it| it.name != self.node && it.tags.allow_synchronous());
+        let capable = cluster
+            .members
+            .iter()
+            .filter(|it| it.name != self.node && now.may_choose(it, cluster.leader()));
         let wanted = own.min(capable.count().max(1));
         if count < wanted {
             return Err(TooFewStandbys { wanted, count }.into());
@@ -161,8 +163,7 @@ impl PatroniManager {
     ) -> Result<bool, PatroniError> {
         let cluster = self.api.cluster().await?;
         if !is_primary {
-            return Ok(!leaders(&cluster).is_empty()
-                && !cluster.members.iter().any(|it| it.is_synchronous()));
+            return Ok(cluster.leader().is_some() && !self.has_copy(&cluster).await?);
         }
         let seen = tokio::try_join!(
             self.postgres.commits(),
@@ -172,6 +173,22 @@ impl PatroniManager {
         let copies = cluster.members.iter().filter(|it| confirming.contains(&it.name)).count();
         // If Patroni asks for fewer copies than the operator does, the mode must go off all the more.
         Ok(copies < wanted.min(usize::try_from(commits.needed).unwrap_or(0)))
+    }
+
+    /// Whether a synchronous member confirms the commits of the leader. Its role does not say whether it is connected.
+    async fn has_copy(&self, cluster: &Cluster) -> Result<bool, PatroniError> {
+        let standbys = Vec::from_iter(cluster.members.iter().filter(|it| it.is_synchronous()));
+        let Some(leader) = standbys.first().and(cluster.leader()) else { return Ok(false) };
+        let own = self.api.other(&leader.api_url, BRIEF).await?;
+        Ok(standbys.iter().any(|it| own.is_confirmed_by(&it.name)))
+    }
+
+    /// Why the mode is on for longer than the move was to take, if that is known.
+    pub(super) async fn why_mode_stays(&self, cluster: &Cluster, now: &Dynamic) -> Option<String> {
+        if !is_overdue(now) {
+            return None;
+        }
+        why_overdue(cluster, self.has_copy(cluster).await.unwrap_or(true))
     }
 
     /// Wakes Patroni until it has switched its mode off. It may look before it has heard of the change, and then not again

@@ -12,6 +12,7 @@ use crate::manager::{
     patroni::{
         PatroniManager,
         answers::{Cluster, Dynamic},
+        api::BRIEF,
         kept_slots, node_count, redundancy,
         request::SentRequest,
         shortcut,
@@ -53,13 +54,14 @@ impl MovePrimary for PatroniManager {
         } else {
             self.api.make_all_synchronous(count, &request.until).await?;
         }
-        let (api, target) = (Arc::clone(&self.api), request.target.clone());
+        let (api, postgres) = (Arc::clone(&self.api), Arc::clone(&self.postgres));
+        let target = request.target.clone();
         let is_done = move |cluster: &Cluster, _: &Dynamic| {
             cluster.members.iter().any(|it| it.name == target && it.is_synchronous())
         };
         // This has a time limit of its own.
         tokio::spawn(async move {
-            redundancy::until_synchronous(&api, &log::discard(), is_done, || {
+            redundancy::until_synchronous(&api, &postgres, &log::discard(), is_done, || {
                 sleep(redundancy::INTERVAL)
             })
             .await;
@@ -99,8 +101,15 @@ impl MovePrimary for PatroniManager {
         let (cluster, dynamic) = self.seen().await.ok()?;
         let lacks_hook =
             self.socket.is_none() || self.own_files.missing(&self.api, &dynamic).is_some();
-        let lacks_standby =
-            dynamic.stays_synchronous() && shortcut::followers(&cluster, target).next().is_none();
+        let is_woken = async || {
+            let successor = cluster.members.iter().find(|it| it.name == target)?;
+            let both =
+                tokio::try_join!(self.api.own(), self.api.other(&successor.api_url, BRIEF)).ok()?;
+            Some(both.0.can_be_woken() && both.1.can_be_woken())
+        };
+        let lacks_standby = dynamic.stays_synchronous()
+            && shortcut::followers(&cluster, &dynamic, target).next().is_none()
+            && is_woken().await != Some(true);
         let (seconds, why) = match (lacks_hook, lacks_standby) {
             (false, false) => return None,
             (true, false) => (1, "Patroni's wait for the end of Postgres, without pgcm's hook"),

@@ -86,8 +86,10 @@ impl<'a> Patronictl<'a> {
     /// Deletes all that Patroni's store has about the cluster `scope`.
     pub(super) async fn remove(&self, scope: &str) -> Result<(), ManagerError> {
         let members = self.members(scope).await?;
-        let leader =
-            members.iter().find(|it| it["Role"] == "Leader").and_then(|it| it["Member"].as_str());
+        let leader = members
+            .iter()
+            .find(|it| matches!(it["Role"].as_str(), Some("Leader" | "Promoted")))
+            .and_then(|it| it["Member"].as_str());
         let answers = format!("{scope}\nYes I am aware\n{}\n", leader.unwrap_or_default());
         self.run(&["remove", scope], answers).await.map(drop)
     }

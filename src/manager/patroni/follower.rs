@@ -3,6 +3,9 @@
 //! Patroni sleeps for that long on each member that a planned move has passed over, while commits wait for that standby. So
 //! supervise sets `primary_conninfo` with ALTER SYSTEM, once the new primary is published. That lasts until Patroni wakes up:
 //! it finds a difference from what it would have written, writes its own value, and removes the one of ALTER SYSTEM.
+//!
+//! The sleep of Patroni 5 can be ended, and a new leader of that version does so. Two writers of the password file would then
+//! disturb each other, so supervise only wakes that Patroni, in case the leader could not.
 
 use std::sync::Arc;
 
@@ -66,6 +69,9 @@ async fn follow(manager: &PatroniManager, context: &TaskContext) -> Result<(), M
         // The primary was restarted in its place, and clients wait until it has a standby again.
         return Ok(postgres.retry_upstream().await?);
     };
+    if manager.api.announce_leader().await.is_ok() {
+        return Ok(());
+    }
     if let Some(file) = conninfo::get(&known, "passfile") {
         postgres.extend_password_file(&file, &leader.host, &port).await?;
     }
@@ -79,7 +85,7 @@ fn leader_of<'a>(cluster: &'a Cluster, node: &str) -> Option<(&'a Member, u16)> 
     let own = cluster.members.iter().find(|it| it.name == node)?;
     let is_direct =
         !own.tags.forbid_streaming() && cascades(cluster).iter().all(|it| it.standby.name != node);
-    let leader = cluster.members.iter().find(|it| it.role == "leader" && it.name != node)?;
+    let leader = cluster.leader().filter(|it| it.name != node)?;
     (is_direct && !cluster.pause && !leader.host.is_empty()).then_some((leader, leader.port?))
 }
 

@@ -49,7 +49,7 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
         promoting: None,
         leader_lock: leader_lock::of(cluster, dynamic),
         lag_limit: (!is_synchronous).then(|| dynamic.lag_limit()),
-        members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
+        members: cluster.members.iter().map(|it| member(cluster, it, dynamic)).collect(),
     }
 }
 
@@ -78,10 +78,11 @@ pub(super) fn cascades(cluster: &Cluster) -> Vec<Cascade> {
     cluster.members.iter().filter_map(cascade).collect()
 }
 
-fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> Member {
-    let runs = runs(member);
-    let may_be_chosen =
-        runs && member.tags.against_promotion().is_none() && member.tags.allow_synchronous();
+fn member(cluster: &Cluster, member: &answers::Member, dynamic: &Dynamic) -> Member {
+    let (runs, is_synchronous) = (runs(member), dynamic.is_synchronous());
+    let primary = cluster.leader().filter(|it| it.name != member.name);
+    let may_be_synchronous = dynamic.may_choose(member, primary);
+    let may_be_chosen = runs && member.tags.against_promotion().is_none() && may_be_synchronous;
     Member {
         name: member.name.clone(),
         address: None,
@@ -93,13 +94,15 @@ fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> 
         is_potential: is_synchronous && member.role == "replica" && may_be_chosen,
         // Just after the mode was switched off, it can still have the role of a synchronous one.
         is_asynchronous: !is_synchronous && !member.role.ends_with("leader") && may_be_chosen,
-        is_never_synchronous: !member.tags.allow_synchronous(),
+        is_never_synchronous: !may_be_synchronous,
         is_reserved: is_true(&member.tags.noloadbalance),
         is_detached: member.role != "leader" && member.tags.forbid_streaming(),
         priority: integer(&member.tags.failover_priority).unwrap_or(Member::PRIORITY),
-        unfit: obstacles::unfit(member).or_else(|| {
-            let upstream = upstream(cluster, member)?;
-            Some(obstacles::cascades(&member.name, upstream))
-        }),
+        unfit: obstacles::unfit(member)
+            .or_else(|| Some(obstacles::cascades(&member.name, upstream(cluster, member)?)))
+            .or_else(|| {
+                (!dynamic.accepts_site(member, primary))
+                    .then(|| obstacles::other_site(&member.name))
+            }),
     }
 }

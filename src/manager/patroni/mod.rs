@@ -21,6 +21,7 @@ pub mod profile;
 pub mod redundancy;
 pub mod request;
 mod restore;
+mod roles;
 pub mod running;
 mod self_fencing;
 mod settings;
@@ -323,7 +324,7 @@ impl ClusterManager for PatroniManager {
             Ok((cluster, dynamic)) => {
                 let in_doubt = self.asked().filter(SentRequest::is_in_doubt);
                 let in_doubt = in_doubt.map(|it| obstacles::unfinished(&it.request).to_string());
-                match mode_change::overdue(cluster, dynamic).or(in_doubt) {
+                match self.why_mode_stays(cluster, dynamic).await.or(in_doubt) {
                     Some(words) => (Verdict::Degraded, words),
                     None => (Verdict::Healthy, "answers".to_owned()),
                 }
@@ -334,6 +335,9 @@ impl ClusterManager for PatroniManager {
         let Ok((cluster, dynamic)) = seen else { return (None, health) };
         let own = cluster.members.iter().find(|it| it.name == self.node);
         health.needs_restart = own.is_some_and(|it| values::is_true(&it.pending_restart));
+        if cluster.leader().is_some_and(|it| it.name == self.node) {
+            health.suggestions.extend(obstacles::deferred_elections(&dynamic));
+        }
         if let Some(socket) = &self.socket {
             let problem = self.own_files.problem(&self.api, &dynamic, (&self.postgres, socket));
             health.suggestions.extend(problem.await);

@@ -58,25 +58,26 @@ pub(super) fn replaces_own_names(now: &Dynamic) -> bool {
     now.is_synchronous() && now.before_mode.as_ref().is_some_and(is_unchanged)
 }
 
-/// Why it does so for longer than the move was to take, if that is known.
-pub(super) fn overdue(cluster: &Cluster, now: &Dynamic) -> Option<String> {
-    let before = now.before_mode.as_ref().filter(|_| replaces_own_names(now))?;
-    let why = match cluster.members.iter().find(|it| it.state == "starting") {
-        _ if !cluster.members.iter().any(|it| it.is_synchronous()) => {
-            "no standby confirms commits; bring a standby back, or let commits end without one: patronictl edit-config \
-             --set synchronous_mode=false"
-                .to_owned()
-        }
-        Some(member) => format!(
+/// Whether it does so for longer than the move was to take.
+pub(super) fn is_overdue(now: &Dynamic) -> bool {
+    replaces_own_names(now)
+        && now.before_mode.as_ref().is_some_and(|it| clock::is_over(Some(&it.until)))
+}
+
+/// The reason for that, if it is known. Each commit `has_copy` if a synchronous member confirms it.
+pub(super) fn why_overdue(cluster: &Cluster, has_copy: bool) -> Option<String> {
+    let why = if has_copy {
+        format!(
             "Postgres on {} is still starting, and would miss the return of your synchronous_standby_names; wait for it, \
              or stop Patroni there",
-            member.name
-        ),
-        None => return None,
+            cluster.members.iter().find(|it| it.state == "starting")?.name
+        )
+    } else {
+        "no standby confirms commits; bring a standby back, or let commits end without one: patronictl edit-config \
+         --set synchronous_mode=false"
+            .to_owned()
     };
-    clock::is_over(Some(&before.until)).then(|| {
-        format!("synchronous_mode is still on and strict after a planned failover, because {why}")
-    })
+    Some(format!("synchronous_mode is still on and strict after a planned failover, because {why}"))
 }
 
 #[cfg(test)]
@@ -136,11 +137,12 @@ mod tests {
             json!({"postgresql": {"parameters": {"synchronous_standby_names": "pg02"}}});
         let change = switched_on(&read(&config), 1, 1, "2001-01-01T00:00:00Z");
         patch(&mut config, &change);
-        assert!(overdue(&Cluster::default(), &read(&config)).is_some());
-        for (state, is_overdue) in [("starting", true), ("streaming", false)] {
-            let members = json!([{"name": "pg01", "role": "replica", "state": state}, {"name": "pg02", "role": "sync_standby"}]);
+        assert!(is_overdue(&read(&config)));
+        assert!(why_overdue(&Cluster::default(), false).is_some());
+        for (state, has_reason) in [("starting", true), ("streaming", false), ("running", false)] {
+            let members = json!([{"name": "pg01", "role": "replica", "state": state}]);
             let cluster = serde_json::from_value(json!({"members": members})).expect("an answer");
-            assert_eq!(overdue(&cluster, &read(&config)).is_some(), is_overdue, "{state}");
+            assert_eq!(why_overdue(&cluster, true).is_some(), has_reason, "{state}");
         }
         for edit in [json!({"postgresql": null}), json!({"synchronous_mode": false})] {
             let mut edited = config.clone();

@@ -29,7 +29,8 @@ pub(super) fn of_all(
 ) -> (usize, Option<TooSlow>) {
     let may = |standby: &&Standby| {
         let member = cluster.members.iter().find(|member| member.name == standby.name);
-        standby.state == "streaming" && member.is_some_and(|member| member.tags.allow_synchronous())
+        standby.state == "streaming"
+            && member.is_some_and(|it| dynamic.may_choose(it, cluster.leader()))
     };
     // A standby with `recovery_min_apply_delay` stores WAL at once, but replays it late.
     let missing = |standby: &Standby| {

@@ -49,7 +49,7 @@ pub(super) fn of_cluster(
         let remedy = format!("end it with: {}", patronictl("resume"));
         findings.push(Check::Maintenance.refuse(words, remedy));
     }
-    if !cluster.members.iter().any(|member| member.role == "leader") {
+    if cluster.leader().is_none() {
         findings.push(if is_standby_cluster(cluster) {
             Check::NoPrimary.refuse(
                 "this is a standby cluster, which has no primary",
@@ -87,6 +87,21 @@ pub(super) fn of_cluster(
         findings.push(Check::FailsafeMode.warn(words, remedy));
     }
     findings
+}
+
+/// A suggestion if clients would wait for an election whenever the primary stops without a request that names its successor.
+pub(super) fn deferred_elections(dynamic: &Dynamic) -> Option<Finding> {
+    let [_, loop_wait, _] = dynamic.timeouts();
+    let words = format!(
+        "with primary_race_backoff, Patroni puts off each election by at least {} s, so clients wait that much longer \
+         when the primary fails, or stops without a planned failover",
+        loop_wait.as_secs()
+    );
+    let remedy = format!(
+        "if that is too long, remove the setting with: {}",
+        patronictl("edit-config --force --set primary_race_backoff=null")
+    );
+    dynamic.defers_elections().then(|| Check::Safeguards.warn(words, remedy))
 }
 
 /// A refusal if the `target` has another port than `node`. The failover drops it if all proxies can judge that themselves.
@@ -169,6 +184,14 @@ pub(super) fn cascades(name: &str, upstream: &str) -> String {
     format!(
         "{name} streams from {upstream}, not from the primary, and may lack commits; name another node, or remove the \
          tag replicatefrom from Patroni's configuration there"
+    )
+}
+
+/// Why `name` cannot take over at its site.
+pub(super) fn other_site(name: &str) -> String {
+    format!(
+        "{name} may lack commits, because Patroni's synchronous_cross_site keeps it from becoming synchronous; name another \
+         node, or set synchronous_cross_site to `any` for this move"
     )
 }
 

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::{LocalPostgres, Postgres};
+use pgcm_postgres::observer::{LocalPostgres, Postgres, commits::Commits};
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -41,7 +41,7 @@ pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut context: TaskContex
             let pause = || until_worthwhile(&postgres, hurry_ends);
             tokio::select! {
                 () = context.stop.cancelled() => return,
-                () = until_synchronous(&api, &context.log, is_safe, pause) => safe = Some(timeline),
+                () = until_synchronous(&api, &postgres, &context.log, is_safe, pause) => safe = Some(timeline),
             }
         }
     }
@@ -61,7 +61,10 @@ pub(super) async fn after_restart(api: Arc<Api>, postgres: Arc<Postgres>, log: L
     if timeout(LIMIT, is_primary).await == Ok(true) {
         sleep(INTERVAL).await;
         let hurry_ends = Instant::now() + HURRY;
-        until_synchronous(&api, &log, is_safe, || until_worthwhile(&postgres, hurry_ends)).await;
+        until_synchronous(&api, &postgres, &log, is_safe, || {
+            until_worthwhile(&postgres, hurry_ends)
+        })
+        .await;
     }
 }
 
@@ -79,9 +82,10 @@ async fn until_worthwhile(postgres: &Postgres, hurry_ends: Instant) {
     sleep_until(due).await;
 }
 
-/// Wakes Patroni after each `pause` until `is_done`, at most for [`LIMIT`].
+/// Wakes Patroni after each `pause` until `is_done` and commits complete, at most for [`LIMIT`].
 pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     api: &Api,
+    postgres: &Postgres,
     log: &Logger,
     is_done: impl Fn(&Cluster, &Dynamic) -> bool,
     pause: impl Fn() -> F,
@@ -90,12 +94,18 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     let (mut woke, mut complained) = (false, false);
     while begun.elapsed() < LIMIT {
         if let Ok((cluster, dynamic)) = tokio::try_join!(api.cluster(), api.dynamic()) {
-            if is_done(&cluster, &dynamic) {
+            let commits = postgres.commits().await.unwrap_or_default();
+            // Patroni 5 may still name the old primary, which runs but is not connected.
+            if is_done(&cluster, &dynamic) && commits.complete() {
                 if woke {
                     info!(log, "a standby is synchronous again"; "event" => "patroni.synchronous.regain",
                         "after_ms" => millis(begun.elapsed()));
                 }
                 return;
+            }
+            if is_early(&dynamic, commits, begun.elapsed()) {
+                pause().await;
+                continue;
             }
             match api.wake().await {
                 Err(error) if !complained => {
@@ -110,9 +120,38 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     }
 }
 
+/// Whether Patroni should not look yet, this long `after` the promotion. In quorum mode, Patroni 5 would drop the standbys that
+/// have not connected yet, and waiting commits would end without a copy.
+fn is_early(dynamic: &Dynamic, commits: Commits, after: Duration) -> bool {
+    dynamic.is_quorum() && !commits.complete() && commits.streaming == 0 && after < HURRY
+}
+
 /// Whether an acknowledged commit survives the loss of the primary, as far as the operator wants that.
 fn is_safe(cluster: &Cluster, dynamic: &Dynamic) -> bool {
     // In quorum mode the old primary is a member of the quorum before it has started again.
     let standbys = cluster.members.iter().filter(|it| it.is_synchronous() && runs(it));
     standbys.count() >= dynamic.wanted_standbys()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_gets_time_to_connect_before_patroni_is_woken() {
+        for (mode, streaming, after, expected) in [
+            ("quorum", 0, Duration::ZERO, true),
+            ("quorum", 1, Duration::ZERO, false),
+            ("quorum", 0, HURRY, false),
+            ("on", 0, Duration::ZERO, false),
+        ] {
+            let dynamic = Dynamic { synchronous_mode: mode.into(), ..Dynamic::default() };
+            let commits = Commits { needed: 1, streaming, ..Commits::default() };
+            assert_eq!(
+                is_early(&dynamic, commits, after),
+                expected,
+                "{mode} {streaming} {after:?}"
+            );
+        }
+    }
 }

@@ -103,10 +103,6 @@ impl Settings {
         self.text("/postgresql/before_stop")
     }
 
-    pub(super) fn standby_names(&self) -> Option<&Value> {
-        self.all.pointer("/postgresql/parameters/synchronous_standby_names")
-    }
-
     pub(super) fn postgres_port(&self) -> u16 {
         self.text("/postgresql/listen").and_then(|it| split(it).1).unwrap_or(5432)
     }

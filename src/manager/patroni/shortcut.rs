@@ -6,7 +6,8 @@
 //! in the place of the sleeping Patroni, which takes a little longer.
 //!
 //! The new primary would name its standby only a second after the promotion. With `synchronous_mode_strict`, commits wait
-//! for any standby from the beginning. So that setting is on during the move.
+//! from the beginning: for any standby, or in Patroni 5 for the old primary until Patroni names another one. So that setting is
+//! on during the move.
 
 use std::{
     sync::{
@@ -25,7 +26,7 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use crate::{
     manager::patroni::{
-        answers::{BeforeStrict, Cluster, Dynamic, Member},
+        answers::{BeforeStrict, Cluster, Dynamic, Member, Own},
         api::{Api, BRIEF, PatroniError},
         members::{cascades, runs},
         values::is_on,
@@ -42,34 +43,37 @@ pub(super) const RELOAD: Duration = Duration::from_millis(1300);
 /// Without the hook, Patroni needs a second to notice that Postgres has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The members that could be the synchronous standby of `target` at once. The old primary cannot: Patroni starts it only two
-/// seconds after it has released the leader lock.
+/// The members that could be the synchronous standby of `target` at once. The old primary cannot: it must start first, and
+/// before version 5 Patroni waits two seconds with that.
 pub(super) fn followers<'a>(
     cluster: &'a Cluster,
+    dynamic: &'a Dynamic,
     target: &'a str,
 ) -> impl Iterator<Item = &'a Member> {
-    let cascades = cascades(cluster);
+    let (cascades, primary) =
+        (cascades(cluster), cluster.members.iter().find(|it| it.name == target));
     cluster.members.iter().filter(move |it| {
         (it.role == "replica" || it.is_synchronous())
             && it.name != target
             && runs(it)
-            && it.tags.allow_synchronous()
+            && dynamic.may_choose(it, primary)
             && !cascades.iter().any(|one| one.standby.name == it.name)
     })
 }
 
 /// Whether only `target` can win an election, and another standby would follow it at once without the request.
-fn can_withdraw(cluster: &Cluster, target: &str) -> bool {
+fn can_withdraw(cluster: &Cluster, dynamic: &Dynamic, target: &str) -> bool {
     let synchronous = cluster.members.iter().filter(|it| it.is_synchronous()).map(|it| &it.name);
     // A member that is never promoted sleeps in any case.
     synchronous.eq([target])
-        && followers(cluster, target).any(|it| it.tags.against_promotion().is_none())
+        && !dynamic.defers_elections()
+        && followers(cluster, dynamic, target).any(|it| it.tags.against_promotion().is_none())
 }
 
-/// Whether this `version` of Patroni stops waiting for any standby when the setting is switched off. Older ones leave
+/// Whether this version of Patroni stops waiting for any standby when the setting is switched off. Older ones leave
 /// `synchronous_standby_names = '*'` until a standby connects, and all commits wait.
-fn can_leave_strict_mode(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split('.').map_while(|it| it.parse().ok()).collect();
+fn can_leave_strict_mode(own: &Own) -> bool {
+    let numbers = own.version();
     (&[3, 3, 7][..]..&[4]).contains(&&numbers[..]) || numbers[..] >= [4, 0, 6][..]
 }
 
@@ -84,17 +88,18 @@ pub(super) async fn prepare(
     // In quorum mode, Patroni promotes with the standbys of the old primary.
     let helps = is_on(&dynamic.synchronous_mode) && dynamic.stays_synchronous();
     let member = cluster.members.iter().find(is_it);
-    let Some(member) = member.filter(|it| helps && followers(&cluster, &it.name).next().is_some())
+    let Some(member) =
+        member.filter(|it| helps && followers(&cluster, &dynamic, &it.name).next().is_some())
     else {
         return Ok(false);
     };
-    let can_withdraw = can_withdraw(&cluster, &member.name);
+    let can_withdraw = can_withdraw(&cluster, &dynamic, &member.name);
     if dynamic.is_strict() {
         return Ok(can_withdraw);
     }
     for member in cluster.members.iter().filter(is_it) {
         let own = api.other(&member.api_url, BRIEF).await.unwrap_or_default();
-        if !own.patroni["version"].as_str().is_some_and(can_leave_strict_mode) {
+        if !can_leave_strict_mode(&own) {
             return Ok(false);
         }
     }
@@ -159,8 +164,29 @@ mod tests {
     #[test]
     fn strict_mode_is_used_only_where_it_ends_with_its_setting() {
         let versions =
-            ["", "3.0.2", "3.3.6", "3.3.7", "3.3.10", "4.0.0", "4.0.5", "4.0.6", "4.1.0"];
-        let safe = Vec::from_iter(versions.into_iter().filter(|it| can_leave_strict_mode(it)));
-        assert_eq!(safe, ["3.3.7", "3.3.10", "4.0.6", "4.1.0"]);
+            ["", "3.0.2", "3.3.6", "3.3.7", "3.3.10", "4.0.0", "4.0.5", "4.0.6", "4.1.0", "5.0.0"];
+        let own = |version| Own { patroni: json!({"version": version}), ..Own::default() };
+        let safe =
+            Vec::from_iter(versions.into_iter().filter(|it| can_leave_strict_mode(&own(*it))));
+        assert_eq!(safe, ["3.3.7", "3.3.10", "4.0.6", "4.1.0", "5.0.0"]);
+    }
+
+    #[test]
+    fn a_request_stays_if_the_election_would_wait_or_no_standby_could_follow() {
+        let member = |name, role, site| json!({"name": name, "role": role, "state": "running", "site": site});
+        let members = [
+            member("pg01", "leader", "a"),
+            member("pg02", "sync_standby", "b"),
+            member("pg03", "replica", "b"),
+        ];
+        let cluster = serde_json::from_value(json!({"members": members})).expect("an answer");
+        for (config, expected) in [
+            (json!({"primary_race_backoff": 0}), true),
+            (json!({"primary_race_backoff": "30"}), false),
+            (json!({"synchronous_cross_site": "remote_only"}), false),
+        ] {
+            let dynamic = serde_json::from_value(config.clone()).expect("a configuration");
+            assert_eq!(can_withdraw(&cluster, &dynamic, "pg02"), expected, "{config}");
+        }
     }
 }

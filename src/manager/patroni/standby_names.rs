@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::observer::PostgresError;
+use pgcm_postgres::observer::{LocalPostgres, PostgresError};
 use pgcm_system::{clock, error::chain};
 use serde_json::Value;
 use slog::warn;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::manager::{
     TaskContext,
-    patroni::{PatroniManager, answers::Dynamic, settings::Settings, values::is_true},
+    patroni::{PatroniManager, answers::Dynamic, roles::Role, settings::Settings, values::is_true},
 };
 
 /// A Postgres of this age has just started, also if supervise has not seen that.
@@ -92,7 +92,9 @@ async fn difference(manager: &PatroniManager) -> Option<(String, String)> {
     let now = Some(manager.dynamic.lock().clone()).filter(applies)?;
     let found = manager.postgres.standby_names_in_main_file().await.ok()??;
     let files = manager.own_files.settings(&manager.api);
-    let expected = expected(&now, files.as_ref())?;
+    let role =
+        if manager.postgres.in_recovery().await.ok()? { Role::Replica } else { Role::Primary };
+    let expected = expected(&now, files.as_ref(), role)?;
     (expected != found).then(|| (expected.to_owned(), found))
 }
 
@@ -102,8 +104,9 @@ fn applies(now: &Dynamic) -> bool {
 }
 
 /// The operator's value, if that is known. The member's own `files` take precedence, but pgcm may not see them.
-fn expected<'a>(now: &'a Dynamic, files: Option<&'a Settings>) -> Option<&'a str> {
-    match files.and_then(Settings::standby_names).unwrap_or(now.own_names()) {
+fn expected<'a>(now: &'a Dynamic, files: Option<&'a Settings>, role: Role) -> Option<&'a str> {
+    let own = files.map_or(&Value::Null, |it| &it.all["postgresql"]);
+    match role.parameter(&[own, &now.postgresql], "synchronous_standby_names") {
         Value::Null => files.map(|_| ""),
         names => names.as_str(),
     }
@@ -133,7 +136,11 @@ mod tests {
         ] {
             let now = serde_json::from_value(with_names(shared)).expect("a configuration");
             let settings = files.map(|it| Settings::new(vec![with_names(it)], &[], "/".into()));
-            assert_eq!(expected(&now, settings.as_ref()), value, "{shared:?} {files:?}");
+            assert_eq!(
+                expected(&now, settings.as_ref(), Role::Replica),
+                value,
+                "{shared:?} {files:?}"
+            );
         }
     }
 

@@ -211,6 +211,52 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
     }
 }
 
+/// Patroni empties `synchronous_standby_names` when its mode goes off, which ends the wait of every commit.
+#[tokio::test]
+async fn a_standby_ends_an_expired_mode_only_when_commits_have_their_copy() {
+    let cluster = Cluster::whole().await;
+    let (_mode, _) = asynchronous(&cluster).await;
+    let _names = cluster.afterwards("pg01", &set_names(None));
+    let before = cluster.shell("pg01", &set_names(Some(OWN_NAMES))).await;
+    let before: Value = serde_json::from_str(&before).unwrap();
+    let primary = cluster.primary().await;
+    let _supervise = cluster.afterwards(primary, "systemctl start pgcm-supervise");
+    cluster.shell(primary, "systemctl stop pgcm-supervise").await;
+    let left_behind = |until| {
+        let saved = json!({"synchronous_mode": false, "own_standbys": 1, "own_names": OWN_NAMES, "until": until});
+        patch(
+            &json!({"synchronous_mode": true, "synchronous_mode_strict": true, "pgcm-mode": saved}),
+        )
+    };
+    cluster.shell(primary, &left_behind("2999-01-01T00:00:00Z")).await;
+    let has_standby = format!(
+        "{}; curl -sSf localhost:8008/cluster | grep sync_standby",
+        patch(&json!({"pause": null}))
+    );
+    eventually("a standby is synchronous", async || {
+        cluster.try_shell(primary, &has_standby).await.status == 0
+    })
+    .await;
+
+    let connect = cluster.afterwards(primary, CONNECT);
+    cluster.shell(primary, "iptables -w 10 -A INPUT -p tcp --dport 5432 ! -i lo -j REJECT").await;
+    let standbys =
+        async || cluster.ask_postgres(primary, "SELECT count(*) FROM pg_stat_replication").await;
+    eventually("no standby is connected", async || equal(standbys().await, "0")).await;
+    let commit = "timeout 30 psql -XAtc 'SELECT pg_logical_emit_message(true, $$a$$, $$b$$)'";
+    let commit = format!("sleep 3 && {} & {commit}", left_behind("2001-01-01T00:00:00Z"));
+    let commit = ["runuser", "-u", "postgres", "--", "sh", "-c", &commit];
+    let commit = cluster.exec_within(primary, &commit, RECOVERY * hang_limit()).await;
+    assert_eq!(commit.status, 124, "a commit without a standby was acknowledged: {commit}");
+    assert_eq!(
+        configuration(&cluster, primary).await["pgcm-mode"]["until"],
+        "2001-01-01T00:00:00Z"
+    );
+    drop(connect);
+    becomes(&cluster, primary, &before).await;
+    has_names(&cluster, primary, OWN_NAMES).await;
+}
+
 /// The names change like that whenever pgcm switches the mode off, and a member may start at any moment.
 #[tokio::test]
 async fn a_member_gets_the_names_that_have_changed_while_its_postgres_started() {

@@ -48,9 +48,11 @@ pub(super) async fn switch_on(cluster: &Cluster) -> Afterwards<'_> {
 #[ignore = "takes five minutes, and needs DEBIAN=sid; a part of `make test-all` runs it"]
 async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     let cluster = Cluster::whole().await;
-    let version = ask(&cluster, "pg01", "/patroni").await["patroni"]["version"].clone();
-    let numbers = version.as_str().unwrap().split('.').map(|it| it.parse::<u32>().unwrap());
-    assert!(numbers.ge(FEW_THREADS), "Patroni {version} is too old for this: use DEBIAN=sid");
+    let version = super::version(&cluster).await;
+    assert!(
+        version[..] >= FEW_THREADS[..],
+        "Patroni {version:?} is too old for this: use DEBIAN=sid"
+    );
 
     let _failsafe = switch_on(&cluster).await;
     let primary = cluster.primary().await;
@@ -72,7 +74,7 @@ async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     load.flows().await;
 
     let seen = load.stop().await;
-    println!("Patroni {version}, etcd down for {} s: {seen}", outage().as_secs());
+    println!("Patroni {version:?}, etcd down for {} s: {seen}", outage().as_secs());
     assert_eq!(cluster.timeline(primary).await, Ok(timeline), "after etcd has returned");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");

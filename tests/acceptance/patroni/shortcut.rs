@@ -72,7 +72,7 @@ async fn steps_of_the_other_standby() -> Vec<String> {
     let Roles { sync, other, .. } = &Roles::of(&cluster.status().await).unwrap();
     let begun = cluster.shell(other, "date +@%s").await;
     let load = Load::start(&cluster, CLIENTS).await;
-    // Newer versions of Patroni sleep only if the request names a candidate.
+    // From 4.1.5 on, Patroni sleeps only if the request names a candidate.
     let request = format!("patronictl switchover --force --candidate {sync} | grep Successfully");
     cluster.shell(other, &request).await;
     load.flows().await;
@@ -97,11 +97,14 @@ async fn steps_of_the_other_standby() -> Vec<String> {
 
 #[tokio::test]
 async fn the_other_standby_follows_while_its_patroni_sleeps_and_nothing_of_that_stays() {
+    // The new leader of Patroni 5 ends the sleep, so supervise must leave Postgres alone.
+    let is_woken = super::version(&Cluster::whole().await).await[0] >= 5;
+    let expected: &[&str] = if is_woken { &[AWOKE] } else { &[POINTED, AWOKE] };
     // If the candidate has the leader key before that Patroni looks, it misses the election and does not sleep.
     for _ in 0..4 {
         let steps = steps_of_the_other_standby().await;
         if steps.iter().any(|it| it == AWOKE) {
-            return assert_eq!(steps, [POINTED, AWOKE]);
+            return assert_eq!(steps, expected);
         }
     }
     panic!("Patroni has slept in none of the moves");

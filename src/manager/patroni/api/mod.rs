@@ -238,6 +238,11 @@ impl Api {
         self.configure(&json!({"pgcm-wake": null})).await
     }
 
+    /// Tells the member that the election is over. It refuses unless it [can be woken](Own::can_be_woken).
+    pub(super) async fn announce_leader(&self) -> Result<(), PatroniError> {
+        self.order("/wakeup", &json!({}), BRIEF).await
+    }
+
     /// Changes the configuration that all members share.
     pub async fn configure(&self, change: &Value) -> Result<(), PatroniError> {
         self.change(Method::PATCH, "/config", change).await.map(drop)
@@ -284,9 +289,8 @@ impl Api {
     /// Changes that command on all members, without a restart. `None` removes it.
     pub async fn set_before_stop(&self, command: Option<&str>) -> Result<(), PatroniError> {
         let own = self.own().await?;
-        let found = own.patroni["version"].as_str().unwrap_or_default();
-        let numbers: Vec<u32> = found.split('.').map_while(|part| part.parse().ok()).collect();
-        if numbers[..] < BEFORE_STOP_SINCE[..] {
+        if own.version()[..] < BEFORE_STOP_SINCE[..] {
+            let found = own.patroni["version"].as_str().unwrap_or_default();
             return Err(PatroniError::TooOld { found: found.to_owned() });
         }
         let change = json!({"postgresql": {"before_stop": command}});

@@ -27,6 +27,60 @@ fn a_member_with_odd_values_hides_no_other() {
 }
 
 #[test]
+fn a_leader_whose_promotion_has_not_ended_is_the_leader() {
+    let cluster = json!({"members": [{"name": "pg02", "role": "promoted", "state": "running"}]});
+    let seen = observation(&serde_json::from_value(cluster).expect("readable"), &dynamic("{}"));
+    assert!(seen.is_primary("pg02"));
+}
+
+#[test]
+fn only_standbys_at_a_site_that_patroni_accepts_can_be_synchronous() {
+    for (mode, sites, expected) in [
+        ("any", ["a", "a", "b"], [true, true]),
+        ("balanced", ["a", "", "b"], [true, true]),
+        ("local_only", ["a", "a", "b"], [true, false]),
+        ("local_only", ["", "a", "b"], [true, true]),
+        ("Remote_Only", ["a", "a", "b"], [false, true]),
+        ("remote_only", ["a", "", "b"], [false, true]),
+        ("prefer_local", ["a", "", "b"], [false, true]),
+    ] {
+        let mut cluster = cluster();
+        cluster.members.iter_mut().zip(sites).for_each(|(it, site)| it.site = site.to_owned());
+        let config = json!({"synchronous_mode": true, "synchronous_cross_site": mode});
+        let seen = observation(&cluster, &dynamic(&config.to_string())).members;
+        let may = Vec::from_iter(seen.iter().map(|it| !it.is_never_synchronous));
+        assert_eq!(may, [true, expected[0], expected[1]], "{mode} {sites:?}");
+        assert_eq!(
+            [seen[2].is_potential, seen[2].unfit.is_none()],
+            [expected[1]; 2],
+            "{mode} {sites:?}"
+        );
+    }
+}
+
+#[test]
+fn a_standby_confirms_commits_only_while_the_primary_sees_it() {
+    let row = |name, state, sync_state| json!({"application_name": name, "state": state, "sync_state": sync_state});
+    for (rows, expected) in [
+        (json!(null), false),
+        (json!([row("pg02", "streaming", "async"), row("barman", "streaming", "sync")]), false),
+        (json!([row("pg02", "catchup", "sync")]), false),
+        (json!([row("pg02", "backup", "async"), row("pg02", "streaming", "sync")]), true),
+    ] {
+        let own = Own { replication: rows.clone(), ..Own::default() };
+        assert_eq!(own.is_confirmed_by("pg02"), expected, "{rows}");
+    }
+}
+
+#[test]
+fn doctor_is_told_of_elections_that_are_put_off() {
+    assert!(obstacles::deferred_elections(&dynamic(r#"{"primary_race_backoff": 0}"#)).is_none());
+    let found =
+        obstacles::deferred_elections(&dynamic(r#"{"primary_race_backoff": 60, "loop_wait": 5}"#));
+    assert!(found.expect("a suggestion").to_string().says("at least 5 s"));
+}
+
+#[test]
 fn each_tag_has_its_effect() {
     let third = |tags: serde_json::Value| {
         let mut cluster = cluster();

@@ -8,6 +8,7 @@ use crate::{
     manager::{
         patroni::{
             hook_setting,
+            roles::{PARAMETERS, RULES, is_list},
             settings::{patch, split},
         },
         upgrade::{
@@ -91,11 +92,17 @@ pub(super) fn ports(own: &Value, section: &str, port: u16) -> Vec<Change> {
 
 /// The settings of the archive that `all` has, with their paths and values.
 fn archive_settings(all: &Value) -> Vec<([&'static str; 3], String)> {
-    let paths = ["parameters", "recovery_conf"]
-        .map(|part| archive::NAMES.map(|name| ["postgresql", part, name]));
+    let parts = PARAMETERS.into_iter().chain(["recovery_conf"]);
+    let paths = parts.flat_map(|part| archive::NAMES.map(|name| ["postgresql", part, name]));
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let paths = paths.into_iter().flatten().filter(|path| !at(all, path).is_null());
-    paths.map(|path| (path, text(at(all, &path)))).collect()
+    let paths = paths.filter(|path| !at(all, path).is_null());
+    // A value for standbys that reaches no archive stays with them, and so does the `archive_mode` of each role.
+    let counts = |([_, part, name], value): &([&str; 3], String)| match *part {
+        "parameters" | "recovery_conf" => true,
+        "parameters_primary" => *name != "archive_mode",
+        _ => archive::inert(name, value).is_some(),
+    };
+    paths.map(|path| (path, text(at(all, &path)))).filter(counts).collect()
 }
 
 /// The changes that let standbys be copied only from their primary. Other methods know the old version, or its backups.
@@ -175,7 +182,10 @@ pub(super) fn first_dynamic(old: &Value, own: &Value, layout: &Layout, wanted: &
         layout.rewritten(name, value, Time::Interim)
     });
     all.extend(plain_copies(old).chain(without_callbacks(old)));
-    for ([section, part, name], value) in [archive_settings(old), archive_settings(own)].concat() {
+    let mut settings = [archive_settings(old), archive_settings(own)].concat();
+    // The last one stays, and those of the role win in Patroni.
+    settings.sort_by_key(|([_, part, _], _)| *part == "parameters_primary");
+    for ([section, part, name], value) in settings {
         let value = archive::inert(name, &value).map_or(value, str::to_owned);
         all.push(change(&[section, part, name], Value::Null));
         all.push(change(&[section, "parameters", name], Some(value).filter(|it| !it.is_empty())));
@@ -248,17 +258,27 @@ pub(super) fn is_our_rule(rule: &str) -> bool {
     rule.ends_with(RULE_MARK)
 }
 
-/// The list of `rules`, and then the other ones in the dynamic configuration. Null if that has none.
-fn with_rules(dynamic: &Value, rules: &[String]) -> Value {
-    let Some(old) = dynamic["postgresql"]["pg_hba"].as_array().filter(|it| !it.is_empty()) else {
-        return Value::Null;
-    };
-    let others = old.iter().filter(|it| !it.as_str().is_some_and(is_our_rule)).cloned();
-    rules.iter().map(|it| json!(it)).chain(others).collect()
+/// The changes that make `rules` the first ones, and the only ones of pgcm, in each list of the `dynamic` configuration. A list
+/// that the member's `own` files hide gets none.
+fn with_rules(dynamic: &Value, own: &Value, rules: &[String]) -> impl Iterator<Item = Change> {
+    RULES.into_iter().filter_map(move |key| {
+        let old = dynamic["postgresql"][key].as_array().filter(|it| !it.is_empty())?;
+        let ours = if is_list(&own["postgresql"][key]) { &[] } else { rules };
+        let others = old.iter().filter(|it| !it.as_str().is_some_and(is_our_rule)).cloned();
+        Some(change(
+            &["postgresql", key],
+            Value::from_iter(ours.iter().map(|it| json!(it)).chain(others)),
+        ))
+    })
 }
 
 /// The patch that adds `rules` and `settings` to the `dynamic` configuration, and notes the values that it replaces.
-pub(super) fn admitted(dynamic: &Value, rules: &[String], settings: &Settings) -> Value {
+pub(super) fn admitted(
+    dynamic: &Value,
+    own: &Value,
+    rules: &[String],
+    settings: &Settings,
+) -> Value {
     let mut all = Vec::new();
     for (name, value) in settings {
         let path = ["postgresql", "parameters", name];
@@ -271,8 +291,7 @@ pub(super) fn admitted(dynamic: &Value, rules: &[String], settings: &Settings) -
     if !settings.is_empty() && dynamic["postgresql"]["parameters"].is_null() {
         all.push(change(&[BEFORE, "parameters"], json!([])));
     }
-    let rules = Some(with_rules(dynamic, rules)).filter(|it| !it.is_null());
-    merged(all.into_iter().chain(rules.map(|it| change(&["postgresql", "pg_hba"], it))))
+    merged(all.into_iter().chain(with_rules(dynamic, own, rules)))
 }
 
 /// The patch that undoes [`admitted`]. `wal_level` stays if the cluster `needs_logical`.
@@ -289,14 +308,13 @@ pub(super) fn revoked(dynamic: &Value, needs_logical: bool) -> Value {
     if !restored.is_empty() {
         all.push(change(&["postgresql", "parameters"], (!is_only_ours).then_some(restored)));
     }
-    let rules = Some(with_rules(dynamic, &[])).filter(|it| !it.is_null());
-    merged(all.into_iter().chain(rules.map(|it| change(&["postgresql", "pg_hba"], it))))
+    merged(all.into_iter().chain(with_rules(dynamic, &Value::Null, &[])))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manager::upgrade::layout::tests::debian;
+    use crate::manager::{patroni::roles::Role, upgrade::layout::tests::debian};
 
     fn patched(all: &Value, change: Value) -> Value {
         let mut all = all.clone();
@@ -370,6 +388,46 @@ mod tests {
     }
 
     #[test]
+    fn the_archive_of_a_single_role_is_replaced_too() {
+        let old = json!({"postgresql": {"parameters_primary": {"archive_command": "old %p", "archive_mode": "on"},
+            "parameters_standby_leader": {"archive_command": "old %p"}}});
+        let own = json!({"postgresql": {"parameters": {"archive_command": ""}, "parameters_replica":
+            {"archive_command": "", "archive_mode": "off", "restore_command": "old %f"}}});
+        let second = patched(&own, overlay(&own, &debian(), 8009, "/pgpass"));
+        for (wanted, command) in [(None, "true"), (Some("new %p"), "new %p")] {
+            let wanted =
+                Settings::from_iter(wanted.map(|it| ("archive_command".into(), it.into())));
+            let dynamic = first_dynamic(&old, &own, &debian(), &wanted);
+            let usual = patched(&own, merged(adopted(&own, &dynamic, &debian())));
+            assert!(
+                !format!("{second}{usual}{dynamic}").contains("old %"),
+                "{second}{usual}{dynamic}"
+            );
+            for files in [&second, &usual] {
+                let sections = [&files["postgresql"], &dynamic["postgresql"]];
+                let archive = |role: Role| {
+                    ["archive_mode", "archive_command"].map(|it| role.parameter(&sections, it))
+                };
+                assert_eq!(
+                    [Role::Primary, Role::Replica].map(archive),
+                    [["on", command], ["off", ""]]
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn each_list_of_rules_that_patroni_may_write_gets_ours() {
+        let (ours, theirs) = (format!("host all a all reject{RULE_MARK}"), "local all all peer");
+        let shared = json!({"postgresql": {"pg_hba": [theirs], "pg_hba_primary": [theirs], "pg_hba_replica": [theirs]}});
+        let own = json!({"postgresql": {"pg_hba_replica": [theirs]}});
+        assert_eq!(
+            admitted(&shared, &own, std::slice::from_ref(&ours), &Settings::new())["postgresql"],
+            json!({"pg_hba": [ours, theirs], "pg_hba_primary": [ours, theirs], "pg_hba_replica": [theirs]})
+        );
+    }
+
+    #[test]
     fn what_was_admitted_twice_is_revoked_whole() {
         let rules = [format!("host all a all reject{RULE_MARK}")];
         let settings = Settings::from([
@@ -379,9 +437,10 @@ mod tests {
         for before in [
             json!({"postgresql": {"use_slots": true}}),
             json!({"postgresql": {"pg_hba": ["local all all peer"], "parameters": {"max_wal_senders": 5}}}),
+            json!({"postgresql": {"pg_hba_primary": ["local all all peer"], "pg_hba_replica": []}}),
         ] {
-            let once = patched(&before, admitted(&before, &rules, &settings));
-            let twice = patched(&once, admitted(&once, &rules, &settings));
+            let once = patched(&before, admitted(&before, &own(), &rules, &settings));
+            let twice = patched(&once, admitted(&once, &own(), &rules, &settings));
             assert_eq!(
                 (&twice, &twice["postgresql"]["parameters"]["wal_level"]),
                 (&once, &json!("logical"))

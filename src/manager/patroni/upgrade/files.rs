@@ -18,6 +18,7 @@ use crate::{
         ManagerError,
         patroni::{
             ctl::{self, Patronictl},
+            roles::{RULES, is_list},
             running,
             upgrade::{
                 UpgradeError,
@@ -31,7 +32,6 @@ use crate::{
 
 /// The last file that the second Patroni reads.
 const OVERLAY: &str = "settings/overlay.yml";
-const RULES: [&str; 2] = ["postgresql", "pg_hba"];
 
 /// The operator's files of one member, in the order in which Patroni reads them.
 pub(super) struct OwnFiles<'a> {
@@ -118,21 +118,25 @@ impl<'a> OwnFiles<'a> {
         Ok(())
     }
 
-    pub(super) fn has_rules(&self) -> bool {
-        self.all["postgresql"]["pg_hba"].as_array().is_some_and(|it| !it.is_empty())
-    }
-
-    /// Makes `rules` the first ones, and the only ones of pgcm, if the files have any. Only tries that unless it `writes`.
+    /// Makes `rules` the first ones, and the only ones of pgcm, in each list that the files have. Only tries that unless it
+    /// `writes`.
     pub(super) async fn set_rules(
         &self,
         rules: &[String],
         writes: bool,
     ) -> Result<(), ManagerError> {
-        if !self.has_rules() {
-            return Ok(());
+        let lists = RULES.into_iter().filter(|key| is_list(&self.all["postgresql"][key]));
+        let lists = Vec::from_iter(lists.map(|key| ["postgresql", key]));
+        for index in 0..self.files.len() {
+            let edit = |text: &str| {
+                let mut own = lists.iter().filter(|path| self.file_of(*path) == index);
+                own.try_fold(text.to_owned(), |text, path| {
+                    yaml_edit::with_first(&text, path, rules, changes::is_our_rule)
+                })
+            };
+            self.edit(index, writes, edit).await?;
         }
-        let edit = |text: &str| yaml_edit::with_first(text, &RULES, rules, changes::is_our_rule);
-        self.edit(self.file_of(&RULES), writes, edit).await
+        Ok(())
     }
 
     /// The process of the usual Patroni. Call it as the user of Postgres.

@@ -27,6 +27,7 @@ use crate::{
             hook_setting,
             members::runs,
             profile::Patroni,
+            roles::Role,
             running,
             settings::split,
             upgrade::{
@@ -120,7 +121,7 @@ async fn start_second(site: &Site<'_>) -> Result<(), ManagerError> {
         .until(&what, || async {
             // This fails until the first member has stored the dynamic configuration.
             second.api.wake().await?;
-            Ok(second.api.cluster().await?.members.iter().any(|it| it.role == "leader"))
+            Ok(second.api.cluster().await?.leader().is_some())
         })
         .await
 }
@@ -344,20 +345,13 @@ impl SecondCluster for Patroni {
         let (shared, left): (Settings, Settings) =
             settings.clone().into_iter().partition(|(name, _)| changes::DYNAMIC.contains(&&**name));
         own.set_rules(rules, true).await?;
-        member
-            .configure(|now| {
-                changes::admitted(now, if own.has_rules() { &[] } else { rules }, &shared)
-            })
-            .await?;
+        member.configure(|now| changes::admitted(now, &own.all, rules, &shared)).await?;
         let dynamic = site.as_user(member.api.whole_dynamic()).await?;
         site.as_user(member.api.reload()).await?;
-        let has_rules = own.has_rules()
-            || dynamic["postgresql"]["pg_hba"].as_array().is_some_and(|it| !it.is_empty());
-        // Patroni writes no rules into a file that the operator has chosen.
-        let is_own_file = [&own.all, &dynamic]
-            .iter()
-            .any(|it| !it["postgresql"]["parameters"]["hba_file"].is_null());
-        Ok(Left { has_rules: !has_rules || is_own_file, settings: left })
+        let sections = [&own.all["postgresql"], &dynamic["postgresql"]];
+        let are_written =
+            [Role::Primary, Role::Replica].iter().all(|it| it.writes_rules(&sections));
+        Ok(Left { has_rules: !are_written, settings: left })
     }
 
     async fn let_go(&self, site: &Site<'_>) -> Result<(), ManagerError> {

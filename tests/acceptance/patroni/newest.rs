@@ -1,0 +1,65 @@
+//! Settings that Patroni has from version 5 on. These tests need `DEBIAN=sid`.
+
+use pgcm_testing::{Says, eventually};
+use serde_json::json;
+
+use super::{members_use, patch};
+use crate::{
+    docker::cluster::{Cluster, NODES, others},
+    flowing_load,
+    planned::move_under_load,
+};
+
+/// What Patroni logs while it puts off an election.
+const DEFERRED: &str = "seconds until leader race";
+
+#[tokio::test]
+async fn a_planned_failover_does_not_wait_for_the_backoff_and_doctor_says_what_does() {
+    let cluster = Cluster::whole().await;
+    let _usual = cluster.afterwards("pg01", &patch(&json!({"primary_race_backoff": null})));
+    cluster.shell("pg01", &patch(&json!({"primary_race_backoff": 60}))).await;
+    members_use(&cluster, "/primary_race_backoff", &json!(60)).await;
+    let begun = cluster.shell("pg01", "date +@%s").await;
+    move_under_load(&cluster, "with primary_race_backoff").await;
+    for node in NODES {
+        let log = format!("journalctl --unit patroni --since {}", begun.trim());
+        let log = cluster.shell(node, &log).await;
+        assert!(log.contains("the leader") && !log.contains(DEFERRED), "{node}: {log}");
+    }
+    let doctor = cluster.exec("app01", &["pgcm", "doctor"]).await;
+    assert!(doctor.text().says("Patroni puts off each election"), "{doctor}");
+}
+
+#[tokio::test]
+async fn the_primary_moves_only_to_a_site_whose_standby_can_be_synchronous() {
+    let cluster = Cluster::whole().await;
+    let (far, mut put_back) = (cluster.primary().await, Vec::new());
+    // Patroni reads its site only when it starts.
+    let edit =
+        |script| format!("sed -i '{script}' /etc/patroni/config.yml; systemctl restart patroni");
+    for node in others(far) {
+        put_back.push(cluster.afterwards(node, &edit("/^site:/d")));
+        cluster.shell(node, &edit("1i site: near")).await;
+        cluster.becomes_whole().await;
+    }
+    move_under_load(&cluster, "to the site").await;
+    let _any = cluster.afterwards("pg01", &patch(&json!({"synchronous_cross_site": null})));
+    cluster.shell("pg01", &patch(&json!({"synchronous_cross_site": "local_only"}))).await;
+    members_use(&cluster, "/synchronous_cross_site", &json!("local_only")).await;
+
+    let primary = cluster.primary().await;
+    let near = NODES.into_iter().find(|it| ![far, primary].contains(it)).unwrap();
+    let load = flowing_load(&cluster).await;
+    eventually("pgcm refuses the other site before it changes anything", async || {
+        let tried =
+            cluster.exec("app01", &["pgcm", "failover", "--dry-run", "--target", far]).await;
+        (tried.status == 4 && tried.text().says("synchronous_cross_site keeps it"))
+            .then_some(())
+            .ok_or(tried.to_string())
+    })
+    .await;
+    let report = cluster.fails_over(&[]).await;
+    load.flows().await;
+    let seen = load.stop_without_errors("within one site").await;
+    assert_eq!((cluster.primary().await, seen.lost(&cluster).await), (near, 0), "{report}");
+}
