@@ -24,7 +24,7 @@ async fn a_planned_failover_does_not_wait_for_the_backoff_and_doctor_says_what_d
     for node in NODES {
         let log = format!("journalctl --unit patroni --since {}", begun.trim());
         let log = cluster.shell(node, &log).await;
-        assert!(log.contains("the leader") && !log.contains(DEFERRED), "{node}: {log}");
+        assert!(log.contains("no action") && !log.contains(DEFERRED), "{node}: {log}");
     }
     let doctor = cluster.exec("app01", &["pgcm", "doctor"]).await;
     assert!(doctor.text().says("Patroni puts off each election"), "{doctor}");
