@@ -80,9 +80,13 @@ pub(super) fn cascades(cluster: &Cluster) -> Vec<Cascade> {
 
 fn member(cluster: &Cluster, member: &answers::Member, dynamic: &Dynamic) -> Member {
     let (runs, is_synchronous) = (runs(member), dynamic.is_synchronous());
-    let primary = cluster.leader().filter(|it| it.name != member.name);
-    let may_be_synchronous = dynamic.may_choose(member, primary);
-    let may_be_chosen = runs && member.tags.against_promotion().is_none() && may_be_synchronous;
+    let is_other = |it: &&answers::Member| it.name != member.name;
+    let primary = cluster.leader().filter(is_other);
+    // Those who ask whether a member is never synchronous mean the time after the next move.
+    let successor =
+        cluster.members.iter().find(|it| it.is_synchronous()).or(primary).filter(is_other);
+    let may_be_chosen =
+        runs && member.tags.against_promotion().is_none() && dynamic.may_choose(member, primary);
     Member {
         name: member.name.clone(),
         address: None,
@@ -94,7 +98,7 @@ fn member(cluster: &Cluster, member: &answers::Member, dynamic: &Dynamic) -> Mem
         is_potential: is_synchronous && member.role == "replica" && may_be_chosen,
         // Just after the mode was switched off, it can still have the role of a synchronous one.
         is_asynchronous: !is_synchronous && !member.role.ends_with("leader") && may_be_chosen,
-        is_never_synchronous: !may_be_synchronous,
+        is_never_synchronous: !dynamic.may_choose(member, successor),
         is_reserved: is_true(&member.tags.noloadbalance),
         is_detached: member.role != "leader" && member.tags.forbid_streaming(),
         priority: integer(&member.tags.failover_priority).unwrap_or(Member::PRIORITY),

@@ -34,25 +34,26 @@ fn a_leader_whose_promotion_has_not_ended_is_the_leader() {
 }
 
 #[test]
-fn only_standbys_at_a_site_that_patroni_accepts_can_be_synchronous() {
-    for (mode, sites, expected) in [
-        ("any", ["a", "a", "b"], [true, true]),
-        ("balanced", ["a", "", "b"], [true, true]),
-        ("local_only", ["a", "a", "b"], [true, false]),
-        ("local_only", ["", "a", "b"], [true, true]),
-        ("Remote_Only", ["a", "a", "b"], [false, true]),
-        ("remote_only", ["a", "", "b"], [false, true]),
-        ("prefer_local", ["a", "", "b"], [false, true]),
+fn the_site_of_a_standby_decides_whether_it_can_be_synchronous_before_and_after_a_move() {
+    for (mode, sites, now, afterwards) in [
+        ("any", ["a", "a", "b"], true, true),
+        ("balanced", ["a", "b", ""], true, true),
+        ("local_only", ["a", "a", "b"], false, false),
+        ("local_only", ["", "a", "b"], true, false),
+        ("Remote_Only", ["a", "b", "a"], false, true),
+        ("remote_only", ["a", "b", "b"], true, false),
+        ("remote_only", ["a", "b", ""], false, false),
+        ("prefer_local", ["a", "a", "b"], true, true),
+        ("prefer_local", ["a", "a", ""], false, false),
     ] {
         let mut cluster = cluster();
         cluster.members.iter_mut().zip(sites).for_each(|(it, site)| it.site = site.to_owned());
         let config = json!({"synchronous_mode": true, "synchronous_cross_site": mode});
         let seen = observation(&cluster, &dynamic(&config.to_string())).members;
-        let may = Vec::from_iter(seen.iter().map(|it| !it.is_never_synchronous));
-        assert_eq!(may, [true, expected[0], expected[1]], "{mode} {sites:?}");
+        assert!(seen[0].unfit.is_none() && !seen[1].is_never_synchronous, "{mode} {sites:?}");
         assert_eq!(
-            [seen[2].is_potential, seen[2].unfit.is_none()],
-            [expected[1]; 2],
+            [seen[2].is_potential, seen[2].unfit.is_none(), !seen[2].is_never_synchronous],
+            [now, now, afterwards],
             "{mode} {sites:?}"
         );
     }
