@@ -20,6 +20,7 @@ use crate::{
         patroni::{
             PatroniManager,
             answers::{Cluster, Member},
+            api::PatroniError,
             members::{cascades, leaders},
         },
     },
@@ -69,8 +70,15 @@ async fn follow(manager: &PatroniManager, context: &TaskContext) -> Result<(), M
         // The primary was restarted in its place, and clients wait until it has a standby again.
         return Ok(postgres.retry_upstream().await?);
     };
-    if manager.api.announce_leader().await.is_ok() {
-        return Ok(());
+    match manager.api.announce_leader().await {
+        Ok(()) => return Ok(()),
+        // Without an answer, Patroni 5 may be awake all the same.
+        Err(error @ PatroniError::Silent { .. })
+            if manager.api.own().await.is_ok_and(|it| it.can_be_woken()) =>
+        {
+            return Err(error.into());
+        }
+        Err(_) => {}
     }
     if let Some(file) = conninfo::get(&known, "passfile") {
         postgres.extend_password_file(&file, &leader.host, &port).await?;

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::{LocalPostgres, Postgres, commits::Commits};
+use pgcm_postgres::observer::{LocalPostgres, Postgres};
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -94,16 +94,18 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     let (mut woke, mut complained) = (false, false);
     while begun.elapsed() < LIMIT {
         if let Ok((cluster, dynamic)) = tokio::try_join!(api.cluster(), api.dynamic()) {
-            let commits = postgres.commits().await.unwrap_or_default();
             // Patroni 5 may still name the old primary, which runs but is not connected.
-            if is_done(&cluster, &dynamic) && commits.complete() {
+            let is_fresh = begun.elapsed() < HURRY;
+            let commits_wait = postgres.commits().await.map_or(is_fresh, |it| !it.complete());
+            if is_done(&cluster, &dynamic) && !commits_wait {
                 if woke {
                     info!(log, "a standby is synchronous again"; "event" => "patroni.synchronous.regain",
                         "after_ms" => millis(begun.elapsed()));
                 }
                 return;
             }
-            if is_early(&dynamic, commits, begun.elapsed()) {
+            // Patroni 5 would drop the standbys that have yet to connect, and those commits would end without a copy.
+            if dynamic.is_quorum() && commits_wait && is_fresh {
                 pause().await;
                 continue;
             }
@@ -120,38 +122,9 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     }
 }
 
-/// Whether Patroni should not look yet, this long `after` the promotion. In quorum mode, Patroni 5 would drop the standbys that
-/// have not connected yet, and waiting commits would end without a copy.
-fn is_early(dynamic: &Dynamic, commits: Commits, after: Duration) -> bool {
-    dynamic.is_quorum() && !commits.complete() && commits.streaming == 0 && after < HURRY
-}
-
 /// Whether an acknowledged commit survives the loss of the primary, as far as the operator wants that.
 fn is_safe(cluster: &Cluster, dynamic: &Dynamic) -> bool {
     // In quorum mode the old primary is a member of the quorum before it has started again.
     let standbys = cluster.members.iter().filter(|it| it.is_synchronous() && runs(it));
     standbys.count() >= dynamic.wanted_standbys()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_quorum_gets_time_to_connect_before_patroni_is_woken() {
-        for (mode, streaming, after, expected) in [
-            ("quorum", 0, Duration::ZERO, true),
-            ("quorum", 1, Duration::ZERO, false),
-            ("quorum", 0, HURRY, false),
-            ("on", 0, Duration::ZERO, false),
-        ] {
-            let dynamic = Dynamic { synchronous_mode: mode.into(), ..Dynamic::default() };
-            let commits = Commits { needed: 1, streaming, ..Commits::default() };
-            assert_eq!(
-                is_early(&dynamic, commits, after),
-                expected,
-                "{mode} {streaming} {after:?}"
-            );
-        }
-    }
 }

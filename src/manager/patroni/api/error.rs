@@ -55,9 +55,7 @@ fn words(status: StatusCode, answer: &str) -> String {
             "; set patroni.cert-file and patroni.key-file to a certificate that Patroni accepts"
         }
         StatusCode::FORBIDDEN => "; add this machine to restapi.allowlist of Patroni",
-        StatusCode::SERVICE_UNAVAILABLE => {
-            "; the reason is in the log of Patroni, and may be its store"
-        }
+        StatusCode::SERVICE_UNAVAILABLE => "; look at the log of Patroni",
         _ => "",
     };
     // Python's server answers an error with a whole page.

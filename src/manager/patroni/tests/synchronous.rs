@@ -31,6 +31,35 @@ fn a_standby_that_only_replays_late_can_become_synchronous() {
     assert!(count(waits, 0).1.is_some());
 }
 
+/// Postgres does not answer here, so nothing shows that commits have their copy.
+#[tokio::test]
+async fn a_new_primary_is_woken_at_once_unless_its_quorum_may_yet_connect() {
+    for (mode, is_woken) in [("on", true), ("quorum", false)] {
+        let woken = Arc::new(AtomicBool::new(false));
+        let seen = Arc::clone(&woken);
+        let config = get(async move || json!({"synchronous_mode": mode}).to_string()).patch(
+            async move || {
+                seen.store(true, Ordering::Relaxed);
+                "{}"
+            },
+        );
+        let answers = Router::new()
+            .route("/cluster", get(async || r#"{"members": []}"#))
+            .route("/config", config);
+        let api = served(answers).await;
+        let (postgres, log) = (manager(&api, Path::new("")).postgres, pgcm_system::log::discard());
+        let looked = tokio::sync::Notify::new();
+        let pause = || {
+            looked.notify_one();
+            pending()
+        };
+        tokio::select! {
+            () = redundancy::until_synchronous(&api, &postgres, &log, |_, _| true, pause) => panic!("it has ended"),
+            () = looked.notified() => assert_eq!(woken.load(Ordering::Relaxed), is_woken, "{mode}"),
+        }
+    }
+}
+
 #[test]
 fn only_a_failover_keeps_all_standbys_synchronous() {
     let lock = |purpose: &str| {
