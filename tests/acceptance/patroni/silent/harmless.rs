@@ -1,6 +1,9 @@
 //! Situations that look alike, but in which no other node is promoted.
 
-use super::{super::quick_loop, *};
+use super::{
+    super::{members_use, quick_loop},
+    *,
+};
 use crate::pools::console;
 
 /// Runs `meanwhile` under load, next to an open transaction. It gets the primary.
@@ -128,6 +131,12 @@ async fn two_primaries_are_the_first_line_of_status() {
 async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
     let cluster = Cluster::whole().await;
     let _ttl = short_ttl(&cluster).await;
+    // The playground's Postgres gives a client up after 11 s, and the gap takes about as long.
+    let probes =
+        |count: u32| patch(&json!({"postgresql": {"parameters": {"tcp_keepalives_count": count}}}));
+    let _probes = cluster.afterwards("pg01", &probes(3));
+    cluster.shell("pg01", &probes(120)).await;
+    members_use(&cluster, "/postgresql/parameters/tcp_keepalives_count", &json!(120)).await;
     // The proxy must have reached Patroni before.
     cluster.shell("app01", "systemctl restart pgcm-proxy; sleep 5").await;
     // As `pgcm init` sets it. With the shipped template, Linux ends a connection after five seconds.
