@@ -8,21 +8,16 @@ use crate::{
     manager::{
         patroni::{
             hook_setting,
-            roles::{PARAMETERS, RULES, is_list},
+            roles::PARAMETERS,
             settings::{patch, split},
         },
         upgrade::{
-            RULE_MARK, Settings, archive,
+            Settings, archive,
             layout::{Layout, Time},
         },
     },
 };
 
-/// The key of the dynamic configuration that has the values from before [`admitted`].
-pub(super) const BEFORE: &str = "pgcm-upgrade";
-/// Patroni takes these only from its dynamic configuration, and they win over `ALTER SYSTEM`.
-pub(super) const DYNAMIC: [&str; 4] =
-    ["max_replication_slots", "max_wal_senders", "max_worker_processes", "wal_level"];
 /// The programs of the operator. Only one cluster may run them, because they may move an address.
 const CALLBACKS: [&str; 3] = ["before_stop", "callbacks", "pre_promote"];
 const METHODS: [&str; 2] = ["create_replica_method", "create_replica_methods"];
@@ -30,16 +25,16 @@ const METHODS: [&str; 2] = ["create_replica_method", "create_replica_methods"];
 /// A path of keys, and its new value. Null removes it.
 pub(super) type Change = (Vec<String>, Value);
 
-fn change(path: &[&str], value: impl Into<Value>) -> Change {
+pub(super) fn change(path: &[&str], value: impl Into<Value>) -> Change {
     (path.iter().map(|it| (*it).to_owned()).collect(), value.into())
 }
 
-fn at<'a>(all: &'a Value, path: &[&str]) -> &'a Value {
+pub(super) fn at<'a>(all: &'a Value, path: &[&str]) -> &'a Value {
     path.iter().fold(all, |it, name| &it[*name])
 }
 
 /// One patch with all `changes`.
-fn merged(changes: impl IntoIterator<Item = Change>) -> Value {
+pub(super) fn merged(changes: impl IntoIterator<Item = Change>) -> Value {
     let mut all = json!({});
     for (path, value) in changes {
         patch(&mut all, path.into_iter().rfold(value, |inner, key| json!({key: inner})));
@@ -254,76 +249,19 @@ pub(super) fn adopted(own: &Value, dynamic: &Value, layout: &Layout) -> Vec<Chan
     all
 }
 
-pub(super) fn is_our_rule(rule: &str) -> bool {
-    rule.ends_with(RULE_MARK)
-}
-
-/// The changes that make `rules` the first ones, and the only ones of pgcm, in each list of the `dynamic` configuration. A list
-/// that the member's `own` files hide gets none.
-fn with_rules(dynamic: &Value, own: &Value, rules: &[String]) -> impl Iterator<Item = Change> {
-    RULES.into_iter().filter_map(move |key| {
-        let old = dynamic["postgresql"][key].as_array().filter(|it| !it.is_empty())?;
-        let ours = if is_list(&own["postgresql"][key]) { &[] } else { rules };
-        let others = old.iter().filter(|it| !it.as_str().is_some_and(is_our_rule)).cloned();
-        Some(change(
-            &["postgresql", key],
-            Value::from_iter(ours.iter().map(|it| json!(it)).chain(others)),
-        ))
-    })
-}
-
-/// The patch that adds `rules` and `settings` to the `dynamic` configuration, and notes the values that it replaces.
-pub(super) fn admitted(
-    dynamic: &Value,
-    own: &Value,
-    rules: &[String],
-    settings: &Settings,
-) -> Value {
-    let mut all = Vec::new();
-    for (name, value) in settings {
-        let path = ["postgresql", "parameters", name];
-        if dynamic[BEFORE][name].is_null() {
-            // Patroni drops a null, and pgcm must still know the name.
-            all.push(change(&[BEFORE, name], json!([at(dynamic, &path)])));
-        }
-        all.push(change(&path, &**value));
-    }
-    if !settings.is_empty() && dynamic["postgresql"]["parameters"].is_null() {
-        all.push(change(&[BEFORE, "parameters"], json!([])));
-    }
-    merged(all.into_iter().chain(with_rules(dynamic, own, rules)))
-}
-
-/// The patch that undoes [`admitted`]. `wal_level` stays if the cluster `needs_logical`.
-pub(super) fn revoked(dynamic: &Value, needs_logical: bool) -> Value {
-    let before = dynamic[BEFORE].as_object().cloned().unwrap_or_default();
-    let mut restored = serde_json::Map::new();
-    for name in DYNAMIC.into_iter().filter(|it| *it != "wal_level" || !needs_logical) {
-        restored.extend(before.get(name).map(|old| (name.to_owned(), old[0].clone())));
-    }
-    let mut now = dynamic["postgresql"]["parameters"].as_object().into_iter().flatten();
-    let is_only_ours =
-        before.contains_key("parameters") && now.all(|(name, _)| restored.contains_key(name));
-    let mut all = vec![change(&[BEFORE], Value::Null)];
-    if !restored.is_empty() {
-        all.push(change(&["postgresql", "parameters"], (!is_only_ours).then_some(restored)));
-    }
-    merged(all.into_iter().chain(with_rules(dynamic, &Value::Null, &[])))
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::manager::{patroni::roles::Role, upgrade::layout::tests::debian};
 
-    fn patched(all: &Value, change: Value) -> Value {
+    pub(crate) fn patched(all: &Value, change: Value) -> Value {
         let mut all = all.clone();
         patch(&mut all, change);
         without_nulls(&mut all);
         all
     }
 
-    fn own() -> Value {
+    pub(crate) fn own() -> Value {
         json!({
             "scope": "15-main", "bootstrap": {"dcs": {}}, "watchdog": {"mode": "required"},
             "restapi": {"listen": "[::]:8008", "certfile": "/etc/postgresql/15/main/api.crt"},
@@ -413,44 +351,6 @@ mod tests {
                     [["on", command], ["off", ""]]
                 );
             }
-        }
-    }
-
-    #[test]
-    fn each_list_of_rules_that_patroni_may_write_gets_ours() {
-        let (ours, theirs) = (format!("host all a all reject{RULE_MARK}"), "local all all peer");
-        let shared = json!({"postgresql": {"pg_hba": [theirs], "pg_hba_primary": [theirs], "pg_hba_replica": [theirs]}});
-        let own = json!({"postgresql": {"pg_hba_replica": [theirs]}});
-        assert_eq!(
-            admitted(&shared, &own, std::slice::from_ref(&ours), &Settings::new())["postgresql"],
-            json!({"pg_hba": [ours, theirs], "pg_hba_primary": [ours, theirs], "pg_hba_replica": [theirs]})
-        );
-    }
-
-    #[test]
-    fn what_was_admitted_twice_is_revoked_whole() {
-        let rules = [format!("host all a all reject{RULE_MARK}")];
-        let settings = Settings::from([
-            ("wal_level".into(), "logical".into()),
-            ("max_wal_senders".into(), "20".into()),
-        ]);
-        for before in [
-            json!({"postgresql": {"use_slots": true}}),
-            json!({"postgresql": {"pg_hba": ["local all all peer"], "parameters": {"max_wal_senders": 5}}}),
-            json!({"postgresql": {"pg_hba_primary": ["local all all peer"], "pg_hba_replica": []}}),
-        ] {
-            let once = patched(&before, admitted(&before, &own(), &rules, &settings));
-            let twice = patched(&once, admitted(&once, &own(), &rules, &settings));
-            assert_eq!(
-                (&twice, &twice["postgresql"]["parameters"]["wal_level"]),
-                (&once, &json!("logical"))
-            );
-            assert_eq!(patched(&twice, revoked(&twice, false)), before);
-            assert_eq!(patched(&before, revoked(&before, false)), before);
-            assert_eq!(
-                patched(&twice, revoked(&twice, true))["postgresql"]["parameters"]["wal_level"],
-                "logical"
-            );
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
             roles::{RULES, is_list},
             running,
             upgrade::{
-                UpgradeError,
+                UpgradeError, admission,
                 changes::{self, Change},
             },
             yaml, yaml_edit,
@@ -131,7 +131,7 @@ impl<'a> OwnFiles<'a> {
             let edit = |text: &str| {
                 let mut own = lists.iter().filter(|path| self.file_of(*path) == index);
                 own.try_fold(text.to_owned(), |text, path| {
-                    yaml_edit::with_first(&text, path, rules, changes::is_our_rule)
+                    yaml_edit::with_first(&text, path, rules, admission::is_our_rule)
                 })
             };
             self.edit(index, writes, edit).await?;

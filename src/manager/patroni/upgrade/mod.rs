@@ -3,6 +3,7 @@
 //! It has a Patroni of its own, with another scope and other ports. In the end the usual unit takes it over while Patroni is
 //! paused, so Postgres goes on. Then each standby restarts at the usual port.
 
+mod admission;
 mod changes;
 mod files;
 mod followers;
@@ -202,11 +203,11 @@ async fn adopt(site: &Site<'_>) -> Result<(), ManagerError> {
 async fn revoke(site: &Site<'_>, needs_logical: bool) -> Result<(), ManagerError> {
     let member = Member::usual(site).await?;
     OwnFiles::read(site).await?.set_rules(&[], true).await?;
-    member.configure(|now| changes::revoked(now, needs_logical)).await?;
+    member.configure(|now| admission::revoked(now, needs_logical)).await?;
     site.as_user(member.api.reload()).await?;
     let is_applied = |saved: &Value| {
         let is_held = site.phase == Phase::Adopted && is_on(&saved["pause"]);
-        saved[changes::BEFORE].is_null() && !is_held && !saved.to_string().contains(RULE_MARK)
+        saved[admission::BEFORE].is_null() && !is_held && !saved.to_string().contains(RULE_MARK)
     };
     member.until_saved("Patroni must apply the former settings", site.data(), is_applied).await
 }
@@ -342,10 +343,12 @@ impl SecondCluster for Patroni {
         settings: &Settings,
     ) -> Result<Left, ManagerError> {
         let (member, own) = (Member::usual(site).await?, OwnFiles::read(site).await?);
-        let (shared, left): (Settings, Settings) =
-            settings.clone().into_iter().partition(|(name, _)| changes::DYNAMIC.contains(&&**name));
+        let (shared, left): (Settings, Settings) = settings
+            .clone()
+            .into_iter()
+            .partition(|(name, _)| admission::DYNAMIC.contains(&&**name));
         own.set_rules(rules, true).await?;
-        member.configure(|now| changes::admitted(now, &own.all, rules, &shared)).await?;
+        member.configure(|now| admission::admitted(now, &own.all, rules, &shared)).await?;
         let dynamic = site.as_user(member.api.whole_dynamic()).await?;
         site.as_user(member.api.reload()).await?;
         let sections = [&own.all["postgresql"], &dynamic["postgresql"]];
