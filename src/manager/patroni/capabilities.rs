@@ -61,7 +61,7 @@ impl MovePrimary for PatroniManager {
         };
         // This has a time limit of its own.
         tokio::spawn(async move {
-            redundancy::until_synchronous(&api, &postgres, &log::discard(), is_done, || {
+            redundancy::until_synchronous(&api, &postgres, &log::discard(), is_done, |_| {
                 sleep(redundancy::INTERVAL)
             })
             .await;

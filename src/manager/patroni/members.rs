@@ -16,8 +16,7 @@ use crate::{
 
 /// The members that hold the leader lock. There is at most one.
 pub(super) fn leaders(cluster: &Cluster) -> Vec<String> {
-    let leaders = cluster.members.iter().filter(|member| member.role == "leader");
-    leaders.map(|member| member.name.clone()).collect()
+    Vec::from_iter(cluster.leader().map(|member| member.name.clone()))
 }
 
 /// Whether the leader follows a primary in another cluster (`standby_cluster` in Patroni's configuration).
@@ -82,7 +81,7 @@ fn member(cluster: &Cluster, member: &answers::Member, dynamic: &Dynamic) -> Mem
     let (runs, is_synchronous) = (runs(member), dynamic.is_synchronous());
     let is_other = |it: &&answers::Member| it.name != member.name;
     let primary = cluster.leader().filter(is_other);
-    // Those who ask whether a member is never synchronous mean the time after the next move.
+    // `is_never_synchronous` is about the time after the next move, so the site of the next primary counts.
     let successor =
         cluster.members.iter().find(|it| it.is_synchronous()).or(primary).filter(is_other);
     let may_be_chosen =

@@ -37,8 +37,7 @@ pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut context: TaskContex
     let mut safe = None;
     while let Some(timeline) = context.next_as_primary().await {
         if safe != Some(timeline) {
-            let hurry_ends = Instant::now() + HURRY;
-            let pause = || until_worthwhile(&postgres, hurry_ends);
+            let pause = |is_fresh| until_worthwhile(&postgres, is_fresh);
             tokio::select! {
                 () = context.stop.cancelled() => return,
                 () = until_synchronous(&api, &postgres, &context.log, is_safe, pause) => safe = Some(timeline),
@@ -60,19 +59,17 @@ pub(super) async fn after_restart(api: Arc<Api>, postgres: Arc<Postgres>, log: L
     };
     if timeout(LIMIT, is_primary).await == Ok(true) {
         sleep(INTERVAL).await;
-        let hurry_ends = Instant::now() + HURRY;
-        until_synchronous(&api, &postgres, &log, is_safe, || {
-            until_worthwhile(&postgres, hurry_ends)
-        })
-        .await;
+        let pause = |is_fresh| until_worthwhile(&postgres, is_fresh);
+        until_synchronous(&api, &postgres, &log, is_safe, pause).await;
     }
 }
 
-/// Returns when Patroni would find a standby that commits do not wait for yet, or after [`INTERVAL`].
-async fn until_worthwhile(postgres: &Postgres, hurry_ends: Instant) {
+/// Returns after [`INTERVAL`]. If the primary `is_fresh`, already when Patroni would find a standby that commits do not wait
+/// for yet.
+async fn until_worthwhile(postgres: &Postgres, is_fresh: bool) {
     let due = Instant::now() + INTERVAL;
     sleep(HURRIED).await;
-    while Instant::now() < due.min(hurry_ends) {
+    while is_fresh && Instant::now() < due {
         match postgres.commits().await {
             Ok(commits) if commits.are_copied() => break,
             Ok(commits) if commits.streaming > 0 => return,
@@ -82,20 +79,21 @@ async fn until_worthwhile(postgres: &Postgres, hurry_ends: Instant) {
     sleep_until(due).await;
 }
 
-/// Wakes Patroni after each `pause` until `is_done` and commits complete, at most for [`LIMIT`].
+/// Wakes Patroni after each `pause` until `is_done` and commits complete, at most for [`LIMIT`]. Each pause learns whether it
+/// begins within [`HURRY`].
 pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     api: &Api,
     postgres: &Postgres,
     log: &Logger,
     is_done: impl Fn(&Cluster, &Dynamic) -> bool,
-    pause: impl Fn() -> F,
+    pause: impl Fn(bool) -> F,
 ) {
     let begun = Instant::now();
     let (mut woke, mut complained) = (false, false);
     while begun.elapsed() < LIMIT {
+        let is_fresh = begun.elapsed() < HURRY;
         if let Ok((cluster, dynamic)) = tokio::try_join!(api.cluster(), api.dynamic()) {
             // Patroni 5 may still name the old primary, which runs but is not connected.
-            let is_fresh = begun.elapsed() < HURRY;
             let commits_wait = postgres.commits().await.map_or(is_fresh, |it| !it.complete());
             if is_done(&cluster, &dynamic) && !commits_wait {
                 if woke {
@@ -106,7 +104,7 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
             }
             // Patroni 5 would drop the standbys that have yet to connect, and those commits would end without a copy.
             if dynamic.is_quorum() && commits_wait && is_fresh {
-                pause().await;
+                pause(is_fresh).await;
                 continue;
             }
             match api.wake().await {
@@ -118,7 +116,7 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
                 _ => woke = true,
             }
         }
-        pause().await;
+        pause(is_fresh).await;
     }
 }
 

@@ -49,7 +49,7 @@ async fn a_new_primary_is_woken_at_once_unless_its_quorum_may_yet_connect() {
         let api = served(answers).await;
         let (postgres, log) = (manager(&api, Path::new("")).postgres, pgcm_system::log::discard());
         let looked = tokio::sync::Notify::new();
-        let pause = || {
+        let pause = |_| {
             looked.notify_one();
             pending()
         };
