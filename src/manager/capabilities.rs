@@ -98,7 +98,7 @@ pub trait RestartPostgres: Send + Sync {
     async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError>;
 }
 
-/// A cluster manager whose new primary accepts commits before it has its synchronous standbys.
+/// A cluster manager whose new primary accepts commits before it has its synchronous standbys, and its own settings.
 #[tonic::async_trait]
 pub trait LateSyncStandby: Send + Sync {
     /// Makes the next move give the new primary a synchronous standby sooner: the one to `target`, or one that the manager has
@@ -108,6 +108,9 @@ pub trait LateSyncStandby: Send + Sync {
         target: Option<&str>,
         hastens: bool,
     ) -> Result<(), ManagerError>;
+
+    /// Waits until this new primary has the settings that only a primary gets. False after `limit`.
+    async fn await_settings(&self, limit: Duration) -> bool;
 
     /// For how many standbys commits are meant to wait.
     fn standbys_to_await(&self) -> usize;

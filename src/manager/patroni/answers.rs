@@ -177,7 +177,12 @@ impl Own {
 
     /// Whether a new leader can end the two seconds for which this Patroni sleeps in an election.
     pub(super) fn can_be_woken(&self) -> bool {
-        self.version().first().is_some_and(|major| *major >= 5)
+        self.version() >= vec![5]
+    }
+
+    /// Whether this Patroni knows settings for one role, such as `parameters_primary`. Earlier ones ignore them.
+    pub(super) fn has_role_settings(&self) -> bool {
+        self.version() >= vec![5]
     }
 
     /// Whether the standby `name` is connected to this primary and confirms its commits.

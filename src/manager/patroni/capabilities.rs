@@ -15,7 +15,7 @@ use crate::manager::{
         api::BRIEF,
         kept_slots, node_count, redundancy,
         request::SentRequest,
-        shortcut,
+        role_change, shortcut,
     },
 };
 
@@ -165,6 +165,10 @@ impl LateSyncStandby for PatroniManager {
             *self.shortcut.lock() = target.map(str::to_owned);
         }
         Ok(())
+    }
+
+    async fn await_settings(&self, limit: Duration) -> bool {
+        role_change::until_applied(self, limit).await
     }
 
     fn standbys_to_await(&self) -> usize {

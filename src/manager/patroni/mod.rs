@@ -21,6 +21,7 @@ pub mod profile;
 pub mod redundancy;
 pub mod request;
 mod restore;
+mod role_change;
 mod roles;
 pub mod running;
 mod self_fencing;

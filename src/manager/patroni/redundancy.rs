@@ -64,8 +64,8 @@ pub(super) async fn after_restart(api: Arc<Api>, postgres: Arc<Postgres>, log: L
     }
 }
 
-/// Returns after [`INTERVAL`]. If the primary `is_fresh`, already when Patroni would find a standby that commits do not wait
-/// for yet.
+/// Returns after [`INTERVAL`]. If the primary `is_fresh`, it returns as soon as Patroni would find a standby that commits do
+/// not wait for yet.
 async fn until_worthwhile(postgres: &Postgres, is_fresh: bool) {
     let due = Instant::now() + INTERVAL;
     sleep(HURRIED).await;

@@ -28,12 +28,56 @@ impl Role {
         first([&self.instead(sections, "parameters")[name]].into_iter().chain(plain))
     }
 
+    /// The names of the parameters that this role sets itself.
+    pub(super) fn own_parameters<'a>(
+        self,
+        sections: &[&'a Value],
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.instead(sections, "parameters")
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| &**name)
+    }
+
+    /// The list that this role has for `key`, such as `pg_hba`.
+    fn list<'a>(self, sections: &[&'a Value], key: &str) -> &'a Value {
+        first([self.instead(sections, key)].into_iter().chain(sections.iter().map(|it| &it[key])))
+    }
+
+    /// The [`rules`] in that list.
+    pub(super) fn rules(self, sections: &[&Value], key: &str) -> Vec<String> {
+        rules_in(self.list(sections, key))
+    }
+
     /// Whether Patroni writes the rules of Postgres in this role. It writes none into a file that the operator has chosen.
     pub(super) fn writes_rules(self, sections: &[&Value]) -> bool {
-        let plain = sections.iter().map(|it| &it["pg_hba"]);
-        is_list(first([self.instead(sections, "pg_hba")].into_iter().chain(plain)))
-            && self.parameter(sections, "hba_file").is_null()
+        is_list(self.list(sections, "pg_hba")) && self.parameter(sections, "hba_file").is_null()
     }
+}
+
+/// The lines of these `texts` that are no comments, with one space between their words.
+pub(super) fn rules<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let lines = texts.into_iter().flat_map(str::lines);
+    let lines = lines.map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+    lines.filter(|it| !it.is_empty() && !it.starts_with('#')).collect()
+}
+
+fn rules_in(list: &Value) -> Vec<String> {
+    rules(list.as_array().into_iter().flatten().filter_map(Value::as_str))
+}
+
+/// The key of a plain list, such as `pg_hba`, that may refuse a login which the list of a role admits. Postgres takes the first
+/// rule that matches, so a plain list is safe if it begins with the rules of each role.
+///
+/// A Patroni that starts next to a running Postgres gives it the plain lists until the end of its first cycle (5.0.0,
+/// `Postgresql.__init__`).
+pub(super) fn narrower_plain_list(sections: &[&Value]) -> Option<&'static str> {
+    ["pg_hba", "pg_ident", "pg_hosts"].into_iter().find(|key| {
+        let plain = rules_in(first(sections.iter().map(|it| &it[key])));
+        let mut roles = [Role::Primary, Role::Replica].into_iter();
+        !plain.is_empty() && roles.any(|it| !plain.starts_with(&it.rules(sections, key)))
+    })
 }
 
 /// Whether this is a list with at least one item.
@@ -73,6 +117,23 @@ mod tests {
         ] {
             let found = [Role::Primary, Role::Replica].map(|it| it.writes_rules(&[&section]));
             assert_eq!(found, expected, "{section}");
+        }
+    }
+
+    #[test]
+    fn a_plain_list_must_begin_with_the_rules_of_each_role() {
+        for (section, expected) in [
+            (json!({"pg_hba": ["a"]}), None),
+            (json!({"pg_hba_primary": ["a"], "pg_hba_replica": ["b"]}), None),
+            (json!({"pg_hba": ["a x", "b"], "pg_hba_replica": ["# why", "a   x"]}), None),
+            (json!({"pg_hba": ["a"], "pg_hba_primary": ["a", "b"]}), Some("pg_hba")),
+            (
+                json!({"pg_hba": ["b reject", "a"], "pg_hba_primary": ["a", "b reject"]}),
+                Some("pg_hba"),
+            ),
+            (json!({"pg_ident": ["a"], "pg_ident_replica": ["b"]}), Some("pg_ident")),
+        ] {
+            assert_eq!(narrower_plain_list(&[&section]), expected, "{section}");
         }
     }
 }

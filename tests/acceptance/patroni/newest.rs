@@ -1,9 +1,9 @@
 //! Settings that Patroni has from version 5 on. These tests need `DEBIAN=sid`.
 
 use pgcm_testing::{Says, eventually};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{members_use, patch};
+use super::{asynchronous::asynchronous, members_use, patch};
 use crate::{
     docker::cluster::{Cluster, NODES, others},
     flowing_load,
@@ -62,4 +62,42 @@ async fn the_primary_moves_only_to_a_site_whose_standby_can_be_synchronous() {
     load.flows().await;
     let seen = load.stop_without_errors("within one site").await;
     assert_eq!((cluster.primary().await, seen.lost(&cluster).await), (near, 0), "{report}");
+}
+
+#[tokio::test]
+async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
+    let cluster = Cluster::whole().await;
+    let roles = |primary: Value, replica: Value| {
+        patch(
+            &json!({"postgresql": {"parameters_primary": primary, "parameters_replica": replica}}),
+        )
+    };
+    let _alike = cluster.afterwards("pg01", &roles(Value::Null, Value::Null));
+    cluster.shell("pg01", &roles(json!({"app.writes": true}), json!({"app.writes": false}))).await;
+    members_use(&cluster, "/postgresql/parameters_primary/app.writes", &json!(true)).await;
+    let alter = |change: &str| {
+        format!(
+            "psql -X postgresql://app:app@127.0.0.1:6432/app -c 'CREATE TABLE IF NOT EXISTS acknowledged (id text PRIMARY KEY)' \
+             -c 'ALTER TABLE acknowledged {change}'"
+        )
+    };
+    let _unchecked = cluster.afterwards("app01", &alter("DROP CONSTRAINT writes"));
+    let add =
+        alter("ADD CONSTRAINT writes CHECK (current_setting($$app.writes$$)::bool) NOT VALID");
+    cluster.shell("app01", &add).await;
+
+    let begun = cluster.shell("pg01", "date +@%s").await;
+    move_under_load(&cluster, "with settings for each role").await;
+    // Without a standby to wait for, nothing else holds clients or wakes Patroni.
+    let _synchronous = asynchronous(&cluster).await;
+    move_under_load(&cluster, "with settings for each role, asynchronous").await;
+    for node in NODES {
+        let log = cluster
+            .shell(node, &format!("journalctl --unit pgcm-supervise --since {}", begun.trim()))
+            .await;
+        assert!(
+            log.contains("publish.primary") && !log.contains("move.settings.late"),
+            "{node}: {log}"
+        );
+    }
 }

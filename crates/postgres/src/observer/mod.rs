@@ -10,7 +10,7 @@ pub mod collations;
 pub mod commits;
 pub mod databases;
 pub mod extensions;
-mod files;
+pub mod files;
 pub mod hot_pages;
 mod last_query;
 mod listings;

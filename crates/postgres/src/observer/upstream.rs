@@ -82,6 +82,6 @@ impl Postgres {
         let sql =
             format!("ALTER SYSTEM SET primary_conninfo = {}", literal(&conninfo::joined(pairs)));
         self.query(WHAT, &sql, &[]).await?;
-        self.query(WHAT, "SELECT pg_reload_conf()", &[]).await.map(drop)
+        self.reload().await
     }
 }

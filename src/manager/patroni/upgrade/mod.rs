@@ -28,7 +28,7 @@ use crate::{
             hook_setting,
             members::runs,
             profile::Patroni,
-            roles::Role,
+            roles::{Role, narrower_plain_list},
             running,
             settings::split,
             upgrade::{
@@ -78,6 +78,10 @@ enum UpgradeError {
         "the new cluster needs the scope {scope}, but {reason}; if Patroni's user in etcd has rights only for its own prefix, run: etcdctl role grant-permission ROLE --prefix=true readwrite {prefix}"
     )]
     Scope { scope: String, prefix: String, reason: String },
+    #[error(
+        "at the end of the upgrade Patroni starts next to the running Postgres and gives it postgresql.{key} for a moment, which may refuse logins that the list of its role admits; copy {key} to whichever of {key}_primary and {key}_replica you lack, then remove {key} from {place}"
+    )]
+    PlainList { key: &'static str, place: &'static str },
     #[error("in {}", path.display())]
     Edit { path: PathBuf, source: EditError },
     #[error(
@@ -303,7 +307,18 @@ impl SecondCluster for Patroni {
         let keys = Vec::from_iter(std::collections::BTreeSet::from_iter(keys)).join(", ");
         let (scope, unit) = (changes::interim_scope(layout), second_unit(site.name));
         let file = layout.file.clone().unwrap_or_default();
-        let dynamic = site.as_user(Member::usual(site).await?.api.whole_dynamic()).await?;
+        let api = Member::usual(site).await?.api;
+        let dynamic = site.as_user(api.whole_dynamic()).await?;
+        if let Some(key) = narrower_plain_list(&[&own.all["postgresql"], &dynamic["postgresql"]])
+            && site.as_user(api.own()).await?.has_role_settings()
+        {
+            let place = if own.all["postgresql"][key].is_null() {
+                "the configuration that all members share (patronictl edit-config)"
+            } else {
+                "Patroni's file on this node, and reload Patroni"
+            };
+            return Err(UpgradeError::PlainList { key, place }.into());
+        }
         let mut steps = vec![
             format!(
                 "run it in the unit {unit} with the scope {scope}, without callbacks and watchdog"
