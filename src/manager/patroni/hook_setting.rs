@@ -61,6 +61,12 @@ impl OwnFiles {
         known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.clone()
     }
 
+    /// The same, however old. For a moment in which clients wait.
+    pub(super) fn last_settings(&self, api: &Api) -> Option<Settings> {
+        let known = self.settings.lock().clone();
+        known.map_or_else(|| self.settings(api), |(_, settings)| settings)
+    }
+
     pub(super) fn forget_settings(&self) {
         *self.settings.lock() = None;
     }

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns when clients get the settings of a primary, or false after `limit`. Asks nobody if a standby has the same.
 pub(super) async fn until_applied(manager: &PatroniManager, limit: Duration) -> bool {
-    let own = manager.own_files.settings(&manager.api).unwrap_or_default();
+    let own = manager.own_files.last_settings(&manager.api).unwrap_or_default();
     let shared = manager.dynamic.lock().postgresql.clone();
     let expected = Expected::of(&[&own.all["postgresql"], &shared]);
     let fits = async || manager.postgres.config_files().await.is_ok_and(|it| expected.is_in(&it));
