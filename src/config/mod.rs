@@ -355,8 +355,7 @@ section! {
         /// Keep it below half of PgBouncer's `query_wait_timeout` and half of your load balancer's limits.
         "pause-expiry" pause_expiry: Span = secs(25),
         /// Patroni promotes without a synchronous standby. Clients wait up to this long for one, so that no commit is on
-        /// one machine only. They wait half as long for the settings that Patroni 5 gives only to a primary. Zero: they
-        /// continue at once.
+        /// one machine only. Zero: they continue at once.
         "synchronous-wait" synchronous_wait: Span = secs(5),
         /// Also hold clients if somebody asks the cluster manager itself to move the primary, or to restart a Postgres. Set
         /// it on every Postgres node. It needs `pgcm stop-hook install` with Patroni, and pgcm's agent with Pacemaker.

@@ -1,10 +1,9 @@
-//! Waits on a new primary for its settings and its synchronous standby.
+//! Waits on a new primary for its synchronous standby.
 
 use std::time::Duration;
 
 use pgcm_postgres::observer::Postgres;
 use pgcm_system::poll::Poller;
-use slog::warn;
 
 use crate::{
     agent::mover::{MoveError, Mover},
@@ -17,8 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Mover<Postgres> {
     /// Waits until commits on this node can complete. If the `request` says `copied`, waits until they also reach as many
-    /// standbys as the operator wants, but only if the cluster manager promotes with fewer. If it says `demanded`, clients
-    /// are held, so this first waits for the settings of a primary.
+    /// standbys as the operator wants, but only if the cluster manager promotes with fewer.
     ///
     /// # Errors
     /// [`MoveError::NoStandby`] after `limit`, or [`MoveError::Postgres`].
@@ -28,18 +26,11 @@ impl Mover<Postgres> {
         limit: Duration,
     ) -> Result<pb::CommitsResponse, MoveError> {
         let late = self.manager.capabilities().late_sync_standby.filter(|_| request.copied);
-        let (poller, mut waited) = (Poller::new(limit, POLL_INTERVAL), false);
-        // The other half is for the standby.
-        if let Some(late) = late.filter(|_| request.demanded)
-            && !late.await_settings(limit / 2).await
-        {
-            warn!(self.log, "clients continue although this new primary may still have the settings of a standby; compare its \
-                files with the settings for a primary in the cluster manager"; "event" => "move.settings.late");
-        }
         let wanted = late.map_or(0, |it| it.standbys_to_await());
         if request.copied && wanted == 0 {
             return Ok(pb::CommitsResponse::default());
         }
+        let (poller, mut waited) = (Poller::new(limit, POLL_INTERVAL), false);
         loop {
             let commits = self.postgres.commits().await?;
             let is_enough = commits.complete()

@@ -91,12 +91,27 @@ async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
     // Without a standby to wait for, nothing else holds clients or wakes Patroni.
     let _synchronous = asynchronous(&cluster).await;
     move_under_load(&cluster, "with settings for each role, asynchronous").await;
+
+    // Nobody holds clients in a crash. They may lose their connection, but no write may fail on the new primary.
+    let _patient = cluster.afterwards("pg01", &patch(&json!({"primary_start_timeout": null})));
+    cluster.shell("pg01", &patch(&json!({"primary_start_timeout": 0}))).await;
+    members_use(&cluster, "/primary_start_timeout", &json!(0)).await;
+    let (old, load) = (cluster.primary().await, flowing_load(&cluster).await);
+    cluster.shell(old, "kill -QUIT $(head -n 1 /var/lib/postgresql/*/main/postmaster.pid)").await;
+    eventually("another primary is published", async || {
+        (cluster.published_primary().await != old).then_some(()).ok_or(old.to_owned())
+    })
+    .await;
+    load.flows().await;
+    let seen = load.stop_and_print("with settings for each role, in a crash").await;
+    assert!(!seen.errors.iter().any(|it| it.contains("check constraint")), "{:?}", seen.errors);
+    cluster.becomes_whole().await;
     for node in NODES {
         let log = cluster
             .shell(node, &format!("journalctl --unit pgcm-supervise --since {}", begun.trim()))
             .await;
         assert!(
-            log.contains("publish.primary") && !log.contains("move.settings.late"),
+            log.contains("publish.primary") && !log.contains("publish.settings.late"),
             "{node}: {log}"
         );
     }

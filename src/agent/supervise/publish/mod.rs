@@ -59,6 +59,8 @@ use crate::{
 const RETRY: Duration = Duration::from_millis(500);
 /// How long polls come early for an unconfirmed synchronous standby. Patroni needs 2 s, the resource agent a monitor.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+/// How long a new primary may take to get the settings of its role, before it is published without them.
+const SETTINGS_WITHIN: Duration = Duration::from_secs(3);
 /// How long Postgres is watched closely after a poke, the cluster manager's hint that a promotion may be under way.
 const BURST: Duration = Duration::from_secs(1);
 /// Interval between two queries to Postgres during a [`BURST`]. The cluster manager costs a hundred times as much, so
@@ -310,6 +312,9 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
         let decision = seen.as_ref().map(|seen| (seen, self.decide(seen, &local)));
         let primary_here = matches!(decision, Ok((_, Decision::Publish(_))));
+        if let Ok((_, Decision::Publish(ours))) = &decision {
+            self.await_settings(&ours.primary, &stored).await;
+        }
         let outcome = match (decision, &keys) {
             (Err(error), _) => Outcome::Failed(error.clone()),
             (_, Err(error)) => Outcome::Failed(chain(error).to_string()),
@@ -365,6 +370,18 @@ impl<P: LocalPostgres> Publisher<P> {
         self.change_log.tell(&latest, &self.store.full(""), &self.log);
         self.primary.send_replace(latest.local.iter().find(|_| primary_here).map(|it| it.timeline));
         self.latest.send_replace(Arc::new(latest));
+    }
+
+    /// Keeps clients from a primary that has just been promoted, until the cluster manager has given it its settings.
+    async fn await_settings(&self, ours: &Primary, stored: &Stored) {
+        let is_known = *self.primary.borrow() == Some(ours.timeline)
+            || stored.view.as_ref().is_some_and(|view| view.primary == *ours);
+        if let Some(late) = self.manager.capabilities().late_sync_standby.filter(|_| !is_known)
+            && !late.await_settings(SETTINGS_WITHIN).await
+        {
+            warn!(self.log, "publishing this new primary although it may still have the settings of a standby; compare its \
+                files with the settings for a primary in the cluster manager"; "event" => "publish.settings.late");
+        }
     }
 
     /// What this node may publish.
