@@ -349,11 +349,7 @@ impl<P: LocalPostgres> Publisher<P> {
             self.note_in_place(seen, local.as_ref().ok(), &stored);
             self.sweep(seen, &stored).await;
         }
-        let node = &self.options.node;
-        let follows_nobody = |facts: &LocalFacts| facts.in_recovery && !facts.streams;
-        let has_primary = |seen: &Observation| seen.promoted.iter().any(|other| other != node);
-        let is_cut_off =
-            local.as_ref().is_ok_and(follows_nobody) && seen.as_ref().is_ok_and(has_primary);
+        let is_cut_off = self.is_cut_off(seen.as_ref().ok(), local.as_ref().ok());
         let Latest { cut_off_since, last_role, .. } = **self.latest.borrow();
         let mut latest = Latest {
             observed: seen,
@@ -382,6 +378,12 @@ impl<P: LocalPostgres> Publisher<P> {
             warn!(self.log, "publishing this new primary although it may still have the settings of a standby; compare its \
                 files with the settings for a primary in the cluster manager"; "event" => "publish.settings.late");
         }
+    }
+
+    /// Whether this node is a standby that does not stream, although another node is the primary.
+    fn is_cut_off(&self, seen: Option<&Observation>, local: Option<&LocalFacts>) -> bool {
+        local.is_some_and(|facts| facts.in_recovery && !facts.streams)
+            && seen.is_some_and(|seen| seen.promoted.iter().any(|it| *it != self.options.node))
     }
 
     /// What this node may publish.
