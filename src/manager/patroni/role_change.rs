@@ -15,20 +15,27 @@ use crate::manager::patroni::{
     values::{is_on, word},
 };
 
-/// Clients wait during this time.
+/// The primary is not published during this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The only setting of the whole server that the first commits depend on.
+const STANDBY_NAMES: &str = "synchronous_standby_names";
 
 /// Returns when clients get the settings of a primary, or false after `limit`. Asks nobody if a standby has the same.
 pub(super) async fn until_applied(manager: &PatroniManager, limit: Duration) -> bool {
     let own = manager.own_files.last_settings(&manager.api).unwrap_or_default();
-    let shared = manager.dynamic.lock().postgresql.clone();
-    let expected = Expected::of(&[&own.all["postgresql"], &shared]);
+    let shared = manager.dynamic.lock().clone();
+    let mut expected = Expected::of(&[&own.all["postgresql"], &shared.postgresql]);
+    // In that mode Patroni chooses the names itself.
+    expected.parameters.retain(|(name, _)| *name != STANDBY_NAMES || !shared.is_synchronous());
     let fits = async || manager.postgres.config_files().await.is_ok_and(|it| expected.is_in(&it));
     let applied = async {
         if manager.api.own().await.is_ok_and(|it| !it.has_role_settings()) {
             return;
         }
-        if !fits().await {
+        // A Patroni that is woken now would drop from the quorum the standbys that have yet to connect.
+        let is_early =
+            shared.is_quorum() && !manager.postgres.commits().await.is_ok_and(|it| it.complete());
+        if !is_early && !fits().await {
             // Without this, it only takes longer.
             let _ = manager.api.wake().await;
         }
@@ -59,10 +66,13 @@ impl<'a> Expected<'a> {
             let [primary, replica] = roles.map(|role| role.parameter(sections, name));
             (primary != replica).then_some((name, primary))
         });
-        let [hba, ident] = ["pg_hba", "pg_ident"].map(|key| {
-            let [primary, replica] = roles.map(|role| role.rules(sections, key));
-            if primary == replica { Vec::new() } else { primary }
-        });
+        let [hba, ident] =
+            [("pg_hba", "hba_file"), ("pg_ident", "ident_file")].map(|(key, file)| {
+                let [primary, replica] = roles.map(|role| role.rules(sections, key));
+                // Patroni writes no rules into a file that the operator has chosen.
+                let is_chosen = !Role::Primary.parameter(sections, file).is_null();
+                if is_chosen || primary == replica { Vec::new() } else { primary }
+            });
         Self { parameters: parameters.collect(), hba, ident }
     }
 
@@ -70,10 +80,10 @@ impl<'a> Expected<'a> {
         let has_parameter = |(name, value): &(&str, &Value)| {
             let running = parameter(&files.of_sessions, name);
             // Clients do not notice the settings of the whole server, and Patroni ignores or replaces many of those.
-            let is_noticed = running.is_some() || name.contains('.');
+            let is_noticed = running.is_some() || name.contains('.') || *name == STANDBY_NAMES;
             // Patroni does not write a value that Postgres already has.
             let found = parameter(&files.main, name).or(running.filter(|_| !value.is_null()));
-            !is_noticed || found.map_or(value.is_null(), |it| means(&it, value))
+            !is_noticed || found.map_or(value.is_null() || *value == "", |it| means(&it, value))
         };
         let has_rules = |text: &str, all: &[String]| all.is_empty() || rules([text]) == all;
         self.parameters.iter().all(has_parameter)
@@ -113,6 +123,7 @@ mod tests {
             json!({"parameters": {"a": 1}, "pg_hba": ["x"]}),
             json!({"parameters": {"a": 1}, "parameters_primary": {"a": 1}}),
             json!({"pg_hba_primary": ["x"], "pg_hba_replica": ["x"], "pg_ident_replica": ["y"]}),
+            json!({"pg_hba_primary": ["x"], "parameters": {"hba_file": "/own"}}),
         ] {
             assert_eq!(Expected::of(&[&section]), Expected::default(), "{section}");
         }
@@ -124,6 +135,18 @@ mod tests {
             "parameters_primary": {"wal_keep_size": "4GB", "synchronous_commit": true, "misspelt": 1}});
         let main = "hot_standby_feedback = 'on'\nwal_keep_size = '128MB'\nrestore_command = 'x'";
         assert!(Expected::of(&[&section]).is_in(&files(main, "")));
+    }
+
+    #[test]
+    fn the_synchronous_standbys_of_a_primary_are_awaited() {
+        for (names, main, fits) in [
+            ("ANY 1 (*)", "", false),
+            ("ANY 1 (*)", "synchronous_standby_names = 'ANY 1 (*)'", true),
+            ("", "", true),
+        ] {
+            let section = json!({"parameters_primary": {STANDBY_NAMES: names}});
+            assert_eq!(Expected::of(&[&section]).is_in(&files(main, "")), fits, "{names}: {main}");
+        }
     }
 
     #[test]

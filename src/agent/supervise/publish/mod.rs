@@ -61,6 +61,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a new primary may take to get the settings of its role, before it is published without them.
 const SETTINGS_WITHIN: Duration = Duration::from_secs(3);
+/// After a longer wait for those settings, the poll is repeated.
+const OUTDATED_AFTER: Duration = Duration::from_millis(50);
 /// How long Postgres is watched closely after a poke, the cluster manager's hint that a promotion may be under way.
 const BURST: Duration = Duration::from_secs(1);
 /// Interval between two queries to Postgres during a [`BURST`]. The cluster manager costs a hundred times as much, so
@@ -110,6 +112,8 @@ pub struct Publisher<P = Postgres> {
     readers: Readers,
     /// Whether this node's Postgres is being promoted, and was seen in recovery since that began.
     was_in_recovery: bool,
+    /// Whether this node was seen as a standby, and not as the primary since.
+    was_standby: bool,
     /// The primary that was published when this node was last seen as a standby.
     predecessor: Option<Primary>,
     /// When Postgres was last asked between polls.
@@ -148,6 +152,7 @@ impl<P: LocalPostgres> Publisher<P> {
             written_at: None,
             leftover: Leftover::default(),
             was_in_recovery: false,
+            was_standby: false,
             predecessor: None,
             asked_at: None,
             in_place: None,
@@ -312,8 +317,10 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
         let decision = seen.as_ref().map(|seen| (seen, self.decide(seen, &local)));
         let primary_here = matches!(decision, Ok((_, Decision::Publish(_))));
-        if let Ok((_, Decision::Publish(ours))) = &decision {
-            self.await_settings(&ours.primary, &stored).await;
+        self.was_standby |= local.as_ref().is_ok_and(|it| it.in_recovery);
+        if primary_here && self.has_awaited_settings().await {
+            // Anything may have changed during that wait.
+            return Box::pin(self.round(None)).await;
         }
         let outcome = match (decision, &keys) {
             (Err(error), _) => Outcome::Failed(error.clone()),
@@ -368,16 +375,17 @@ impl<P: LocalPostgres> Publisher<P> {
         self.latest.send_replace(Arc::new(latest));
     }
 
-    /// Keeps clients from a primary that has just been promoted, until the cluster manager has given it its settings.
-    async fn await_settings(&self, ours: &Primary, stored: &Stored) {
-        let is_known = *self.primary.borrow() == Some(ours.timeline)
-            || stored.view.as_ref().is_some_and(|view| view.primary == *ours);
-        if let Some(late) = self.manager.capabilities().late_sync_standby.filter(|_| !is_known)
+    /// Waits, once after each promotion, until the cluster manager has given this node the settings of a primary. Returns
+    /// whether that took so long that the answers of this poll are out of date.
+    async fn has_awaited_settings(&mut self) -> bool {
+        let (is_new, begun) = (std::mem::take(&mut self.was_standby), Instant::now());
+        if let Some(late) = self.manager.capabilities().late_sync_standby.filter(|_| is_new)
             && !late.await_settings(SETTINGS_WITHIN).await
         {
-            warn!(self.log, "publishing this new primary although it may still have the settings of a standby; compare its \
-                files with the settings for a primary in the cluster manager"; "event" => "publish.settings.late");
+            warn!(self.log, "waiting no longer, although this new primary may still have the settings of a standby; compare \
+                its files with the settings for a primary in the cluster manager"; "event" => "publish.settings.late");
         }
+        is_new && begun.elapsed() > OUTDATED_AFTER
     }
 
     /// Whether this node is a standby that does not stream, although another node is the primary.
