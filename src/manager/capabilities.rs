@@ -109,6 +109,9 @@ pub trait LateSyncStandby: Send + Sync {
         hastens: bool,
     ) -> Result<(), ManagerError>;
 
+    /// Whether a primary gets settings that a standby lacks. Asks nobody.
+    fn settings_differ_by_role(&self) -> bool;
+
     /// Waits until this new primary has the settings that only a primary gets. False after `limit`.
     async fn await_settings(&self, limit: Duration) -> bool;
 

@@ -365,7 +365,12 @@ impl Page for SupervisePage {
             return None;
         }
         let _turn = self.turn.lock().await;
-        self.postgres.in_recovery().await.ok().map(|it| !it)
+        let in_recovery = self.postgres.in_recovery().await.ok()?;
+        // After a yes, a proxy takes the cluster manager's word, which comes before the settings of a primary.
+        let late = self.manager.capabilities().late_sync_standby;
+        let lacks_settings = self.latest.borrow().found_no_primary_here()
+            && late.is_some_and(|it| it.settings_differ_by_role());
+        Some(!in_recovery && !lacks_settings)
     }
 
     fn written_timeline(&self) -> Option<WrittenTimeline> {

@@ -167,6 +167,10 @@ impl LateSyncStandby for PatroniManager {
         Ok(())
     }
 
+    fn settings_differ_by_role(&self) -> bool {
+        role_change::changes_settings(self)
+    }
+
     async fn await_settings(&self, limit: Duration) -> bool {
         role_change::until_applied(self, limit).await
     }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::manager::patroni::{
     PatroniManager,
+    answers::Dynamic,
     roles::{Role, rules},
     values::{is_on, word},
 };
@@ -20,13 +21,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The only setting of the whole server that the first commits depend on.
 const STANDBY_NAMES: &str = "synchronous_standby_names";
 
+/// Whether a promotion of this member changes any of its settings.
+pub(super) fn changes_settings(manager: &PatroniManager) -> bool {
+    let own = manager.own_files.last_settings(&manager.api).unwrap_or_default();
+    Expected::on_member(&own.all, &manager.dynamic.lock()) != Expected::default()
+}
+
 /// Returns when clients get the settings of a primary, or false after `limit`. Asks nobody if a standby has the same.
 pub(super) async fn until_applied(manager: &PatroniManager, limit: Duration) -> bool {
     let own = manager.own_files.last_settings(&manager.api).unwrap_or_default();
     let shared = manager.dynamic.lock().clone();
-    let mut expected = Expected::of(&[&own.all["postgresql"], &shared.postgresql]);
-    // In that mode Patroni chooses the names itself.
-    expected.parameters.retain(|(name, _)| *name != STANDBY_NAMES || !shared.is_synchronous());
+    let expected = Expected::on_member(&own.all, &shared);
     let fits = async || manager.postgres.config_files().await.is_ok_and(|it| expected.is_in(&it));
     let applied = async {
         if manager.api.own().await.is_ok_and(|it| !it.has_role_settings()) {
@@ -58,6 +63,14 @@ struct Expected<'a> {
 }
 
 impl<'a> Expected<'a> {
+    /// For a member with the settings `own` in its own files.
+    fn on_member(own: &'a Value, shared: &'a Dynamic) -> Self {
+        let mut expected = Self::of(&[&own["postgresql"], &shared.postgresql]);
+        // In that mode Patroni chooses the names itself.
+        expected.parameters.retain(|(name, _)| *name != STANDBY_NAMES || !shared.is_synchronous());
+        expected
+    }
+
     /// `sections` are as for [`Role::parameter`].
     fn of(sections: &[&'a Value]) -> Self {
         let roles = [Role::Primary, Role::Replica];

@@ -96,16 +96,9 @@ async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
     let _patient = cluster.afterwards("pg01", &patch(&json!({"primary_start_timeout": null})));
     cluster.shell("pg01", &patch(&json!({"primary_start_timeout": 0}))).await;
     members_use(&cluster, "/primary_start_timeout", &json!(0)).await;
-    let (old, load) = (cluster.primary().await, flowing_load(&cluster).await);
-    cluster.shell(old, "kill -QUIT $(head -n 1 /var/lib/postgresql/*/main/postmaster.pid)").await;
-    eventually("another primary is published", async || {
-        (cluster.published_primary().await != old).then_some(()).ok_or(old.to_owned())
-    })
-    .await;
-    load.flows().await;
-    let seen = load.stop_and_print("with settings for each role, in a crash").await;
-    assert!(!seen.errors.iter().any(|it| it.contains("check constraint")), "{:?}", seen.errors);
-    cluster.becomes_whole().await;
+    crash_without_a_refused_write(&cluster, "CONT").await;
+    // While the old primary's supervise is silent, proxies look for the new primary themselves.
+    crash_without_a_refused_write(&cluster, "STOP").await;
     for node in NODES {
         let log = cluster
             .shell(node, &format!("journalctl --unit pgcm-supervise --since {}", begun.trim()))
@@ -115,4 +108,26 @@ async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
             "{node}: {log}"
         );
     }
+}
+
+/// Sends `signal` to the primary's supervise, and ends its Postgres under load.
+async fn crash_without_a_refused_write(cluster: &Cluster, signal: &str) {
+    let send = |signal| format!("systemctl kill --kill-whom=main --signal={signal} pgcm-supervise");
+    let (old, load) = (cluster.primary().await, flowing_load(cluster).await);
+    let thaw = cluster.afterwards(old, &send("CONT"));
+    cluster.shell(old, &send(signal)).await;
+    let first_yes = format!(
+        "timeout 120 sh -c 'while :; do for node in {}; do curl -sfo /dev/null http://$node:9446/writable && \
+         exec psql -XAt postgresql://app:app@$node/app -c \"SHOW app.writes\"; done; done'",
+        Vec::from_iter(others(old)).join(" ")
+    );
+    let crash = "kill -QUIT $(head -n 1 /var/lib/postgresql/*/main/postmaster.pid)";
+    let (writes, _) = tokio::join!(cluster.shell("app01", &first_yes), cluster.shell(old, crash));
+    assert_eq!(writes.trim(), "True", "when supervise first calls the new primary writable");
+    cluster.has_other_primary_than(old).await;
+    load.flows().await;
+    let seen = load.stop_and_print(&format!("with settings for each role, crash, {signal}")).await;
+    assert!(!seen.errors.iter().any(|it| it.contains("check constraint")), "{:?}", seen.errors);
+    drop(thaw);
+    cluster.becomes_whole().await;
 }
