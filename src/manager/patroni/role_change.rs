@@ -82,8 +82,7 @@ impl<'a> Expected<'a> {
         let [hba, ident] =
             [("pg_hba", "hba_file"), ("pg_ident", "ident_file")].map(|(key, file)| {
                 let [primary, replica] = roles.map(|role| role.rules(sections, key));
-                // Patroni writes no rules into a file that the operator has chosen.
-                let is_chosen = !Role::Primary.parameter(sections, file).is_null();
+                let is_chosen = Role::Primary.has_chosen_file(sections, file);
                 if is_chosen || primary == replica { Vec::new() } else { primary }
             });
         Self { parameters: parameters.collect(), hba, ident }

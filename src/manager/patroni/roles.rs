@@ -50,9 +50,14 @@ impl Role {
         rules_in(self.list(sections, key))
     }
 
-    /// Whether Patroni writes the rules of Postgres in this role. It writes none into a file that the operator has chosen.
+    /// Whether Patroni writes the rules of Postgres in this role.
     pub(super) fn writes_rules(self, sections: &[&Value]) -> bool {
-        is_list(self.list(sections, "pg_hba")) && self.parameter(sections, "hba_file").is_null()
+        is_list(self.list(sections, "pg_hba")) && !self.has_chosen_file(sections, "hba_file")
+    }
+
+    /// Whether the operator has set this `parameter`, such as `hba_file`. Patroni writes no rules into such a file.
+    pub(super) fn has_chosen_file(self, sections: &[&Value], parameter: &str) -> bool {
+        !self.parameter(sections, parameter).is_null()
     }
 }
 
