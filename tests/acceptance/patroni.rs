@@ -229,6 +229,17 @@ async fn members_use(cluster: &Cluster, pointer: &str, value: &Value) {
     }
 }
 
+async fn pause(cluster: &Cluster) -> Afterwards<'_> {
+    let resumed = cluster.afterwards("pg01", &patch(&json!({"pause": null})));
+    cluster.shell("pg01", &patch(&json!({"pause": true}))).await;
+    for node in NODES {
+        let is_paused = "curl -s localhost:8008/patroni | grep -q '\"pause\": true'";
+        let knows = async || cluster.try_shell(node, is_paused).await.status == 0;
+        eventually(&format!("{node} is paused"), knows).await;
+    }
+    resumed
+}
+
 /// Sets what all members of Patroni run before they stop Postgres.
 pub(crate) async fn run_before_stop(cluster: &Cluster, command: &str) {
     cluster.shell("pg01", &patch(&before_stop(command))).await;

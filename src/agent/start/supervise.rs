@@ -69,8 +69,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
     let (own, shared) = (Arc::clone(&postgres), Arc::clone(&store));
     let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, shared, log.clone()));
-    let (stop, primary, promotion) =
-        (daemon.stop.clone(), publisher.primary(), publisher.promotion());
+    let (stop, primary) = (daemon.stop.clone(), publisher.primary());
+    let (promotion, was_standby) = (publisher.promotion(), publisher.was_standby());
     let interceptor = interceptor(config, &daemon, &mover, &latest);
     let around = TaskContext { store: Arc::clone(&store), primary, interceptor, stop, log };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
@@ -84,6 +84,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let page = Arc::new(SupervisePage {
         node: node.clone(),
         latest: latest.clone(),
+        was_standby,
         manager: Arc::clone(&manager),
         port: config.postgres.port,
         postgres: Arc::clone(&postgres),
@@ -95,7 +96,6 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     });
     daemon.serve_web(&config.web.supervise_listen, page).await?;
 
-    let (pauser, authority) = (Arc::clone(&daemon.pauser), authority(config, &daemon, &postgres));
     let checks = SuperviseChecks {
         node,
         manager,
@@ -107,11 +107,11 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     let parts = Parts {
         // A node without a PgBouncer has nothing to pause.
-        pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
+        pauser: (!config.pgbouncer.admin_sockets.is_empty()).then(|| Arc::clone(&daemon.pauser)),
         follower: None,
         mover: Some(mover),
         promotion: Some(promotion),
-        authority,
+        authority: authority(config, &daemon, &postgres),
         tasks: Some(Tasks { config_file: config.source.path.clone() }),
         checks: Arc::new(checks),
         view: Some(Arc::new(move || latest.borrow().view().cloned())),
@@ -325,6 +325,8 @@ impl PollMetrics {
 struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
+    /// See [`Publisher::was_standby`].
+    was_standby: watch::Receiver<bool>,
     manager: Arc<dyn ClusterManager>,
     /// The port of this node's Postgres.
     port: u16,
@@ -368,8 +370,8 @@ impl Page for SupervisePage {
         let in_recovery = self.postgres.in_recovery().await.ok()?;
         // After a yes, a proxy takes the cluster manager's word, which comes before the settings of a primary.
         let late = self.manager.capabilities().late_sync_standby;
-        let lacks_settings = self.latest.borrow().found_no_primary_here()
-            && late.is_some_and(|it| it.settings_differ_by_role());
+        let lacks_settings =
+            *self.was_standby.borrow() && late.is_some_and(|it| it.settings_differ_by_role());
         Some(!in_recovery && !lacks_settings)
     }
 

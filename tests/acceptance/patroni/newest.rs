@@ -3,7 +3,7 @@
 use pgcm_testing::{Says, eventually};
 use serde_json::{Value, json};
 
-use super::{asynchronous::asynchronous, members_use, patch};
+use super::{asynchronous::asynchronous, members_use, patch, pause};
 use crate::{
     docker::cluster::{Cluster, NODES, others},
     flowing_load,
@@ -88,6 +88,7 @@ async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
 
     let begun = cluster.shell("pg01", "date +@%s").await;
     move_under_load(&cluster, "with settings for each role").await;
+    is_writable_as_soon_as_it_is_back(&cluster).await;
     // Without a standby to wait for, nothing else holds clients or wakes Patroni.
     let _synchronous = asynchronous(&cluster).await;
     move_under_load(&cluster, "with settings for each role, asynchronous").await;
@@ -108,6 +109,22 @@ async fn no_client_meets_the_settings_of_a_standby_on_the_new_primary() {
             "{node}: {log}"
         );
     }
+}
+
+/// A primary that restarts has its settings already, so proxies need not wait for Patroni or for the next poll.
+async fn is_writable_as_soon_as_it_is_back(cluster: &Cluster) {
+    let (primary, resume) = (cluster.primary().await, pause(cluster).await);
+    let restart = r#"set -e
+        data=$(echo /var/lib/postgresql/*/main); bin=$(dirname $(cut -d ' ' -f 1 $data/postmaster.opts))
+        status() { curl -so /dev/null -w '%{http_code}' http://$(hostname):9446/$1; }
+        cd /; runuser -u postgres -- $bin/pg_ctl -D $data stop >&2
+        for _ in $(seq 300); do [ $(status primary) = 503 ] && break; sleep 0.1; done
+        status primary; echo
+        runuser -u postgres -- $bin/pg_ctl -D $data -l /tmp/restart.log restart >&2
+        status writable"#;
+    assert_eq!(cluster.shell(primary, restart).await.trim(), "503\n200");
+    drop(resume);
+    cluster.becomes_whole().await;
 }
 
 /// Sends `signal` to the primary's supervise, and ends its Postgres under load.

@@ -112,8 +112,8 @@ pub struct Publisher<P = Postgres> {
     readers: Readers,
     /// Whether this node's Postgres is being promoted, and was seen in recovery since that began.
     was_in_recovery: bool,
-    /// Whether this node was seen as a standby, and not as the primary since.
-    was_standby: bool,
+    /// See [`Self::was_standby`].
+    was_standby: watch::Sender<bool>,
     /// The primary that was published when this node was last seen as a standby.
     predecessor: Option<Primary>,
     /// When Postgres was last asked between polls.
@@ -152,7 +152,7 @@ impl<P: LocalPostgres> Publisher<P> {
             written_at: None,
             leftover: Leftover::default(),
             was_in_recovery: false,
-            was_standby: false,
+            was_standby: watch::Sender::new(false),
             predecessor: None,
             asked_at: None,
             in_place: None,
@@ -166,6 +166,11 @@ impl<P: LocalPostgres> Publisher<P> {
     /// A channel that has the timeline of this node after each poll, if it is the primary.
     pub fn primary(&self) -> watch::Receiver<Option<u32>> {
         self.primary.subscribe()
+    }
+
+    /// A channel that is true from a poll that finds a standby here, until the wait for the settings of a primary is over.
+    pub fn was_standby(&self) -> watch::Receiver<bool> {
+        self.was_standby.subscribe()
     }
 
     /// A handle with which callers wait until this node is published as a new primary.
@@ -317,7 +322,7 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
         let decision = seen.as_ref().map(|seen| (seen, self.decide(seen, &local)));
         let primary_here = matches!(decision, Ok((_, Decision::Publish(_))));
-        self.was_standby |= local.as_ref().is_ok_and(|it| it.in_recovery);
+        self.was_standby.send_modify(|was| *was |= local.as_ref().is_ok_and(|it| it.in_recovery));
         if primary_here && self.has_awaited_settings().await {
             // Anything may have changed during that wait.
             return Box::pin(self.round(None)).await;
@@ -378,13 +383,14 @@ impl<P: LocalPostgres> Publisher<P> {
     /// Waits, once after each promotion, until the cluster manager has given this node the settings of a primary. Returns
     /// whether that took so long that the answers of this poll are out of date.
     async fn has_awaited_settings(&mut self) -> bool {
-        let (is_new, begun) = (std::mem::take(&mut self.was_standby), Instant::now());
+        let (is_new, begun) = (*self.was_standby.borrow(), Instant::now());
         if let Some(late) = self.manager.capabilities().late_sync_standby.filter(|_| is_new)
             && !late.await_settings(SETTINGS_WITHIN).await
         {
             warn!(self.log, "waiting no longer, although this new primary may still have the settings of a standby; compare \
                 its files with the settings for a primary in the cluster manager"; "event" => "publish.settings.late");
         }
+        self.was_standby.send_replace(false);
         is_new && begun.elapsed() > OUTDATED_AFTER
     }
 

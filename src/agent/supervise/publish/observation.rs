@@ -103,11 +103,6 @@ impl Latest {
         self.primary_here && !matches!(self.outcome, Outcome::Refused(_))
     }
 
-    /// Whether the cluster manager has answered, and this node was not the primary then.
-    pub fn found_no_primary_here(&self) -> bool {
-        self.observed.is_ok() && !self.primary_here
-    }
-
     /// The role of this node, which is called `node`.
     pub fn role(&self, node: &str) -> Role {
         let Ok(facts) = &self.local else { return Role::None };

@@ -1,7 +1,7 @@
 //! Situations that look alike, but in which no other node is promoted.
 
 use super::{
-    super::{members_use, quick_loop},
+    super::{members_use, pause, quick_loop},
     *,
 };
 use crate::pools::console;
@@ -24,17 +24,6 @@ async fn nobody_notices_with(ttl: u64, meanwhile: impl AsyncFnOnce(&Cluster, &'s
     load.stop_without_errors("nobody notices").await;
     assert_eq!(cluster.timeline(primary).await, timeline);
     assert_eq!(cluster.logged("app01", "pause.database.begin", begun_ms).await.len(), 0);
-}
-
-async fn pause(cluster: &Cluster) -> Afterwards<'_> {
-    let resumed = cluster.afterwards("pg01", &patch(&json!({"pause": null})));
-    cluster.shell("pg01", &patch(&json!({"pause": true}))).await;
-    for node in NODES {
-        let is_paused = "curl -s localhost:8008/patroni | grep -q '\"pause\": true'";
-        let knows = async || cluster.try_shell(node, is_paused).await.status == 0;
-        eventually(&format!("{node} is paused"), knows).await;
-    }
-    resumed
 }
 
 #[tokio::test]
