@@ -97,6 +97,9 @@ make_machine() {
     # On the host's file system, because the layered one of a container is slow, especially for writes.
     data=$(data_volume "$node") || return 1
     options+=(--volume /var --volume "$data/var/lib/postgresql")
+  elif [ -n "${PGCM_APP_SYSCTL:-}" ]; then
+    # A layout sets this. In a running container, /proc/sys is read-only.
+    options+=(--sysctl "$PGCM_APP_SYSCTL")
   fi
   for port in $(published_ports "$node"); do options+=(--publish "127.0.0.1:$port"); done
   if is_slow_to_start_programs; then
